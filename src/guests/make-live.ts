@@ -59,7 +59,7 @@ export async function gather(
   if (change.stage !== "planned") return;
   await beginSwitch(cluster, change);
   const limits = (await cluster.replication.jobs(change.guest)).flatMap((job) => job.limitMbit ?? []);
-  await driver.live.gather(cluster, change, limitMbit ?? limits.sort((a, b) => a - b)[0], onProgress);
+  await driver.gather(cluster, change, limitMbit ?? limits.sort((a, b) => a - b)[0], onProgress);
 }
 
 /** A replication run or a pruning may have deleted the point while the plan was waiting for confirmation. */
@@ -138,7 +138,7 @@ export async function prepareStart(cluster: Cluster, change: DataSwitch): Promis
     () => [],
     (error: unknown) => [{ warning: reasonOf(error) }],
   );
-  return [...copy, ...(await driver.live.reserve(node, change))];
+  return [...copy, ...(await driver.reserve(node, change))];
 }
 
 /** Brings the replicas up to date, and ends the record. An undo throws E_COPY_FAILED where a restore only warns. */
@@ -151,7 +151,7 @@ export async function finishSwitch(
   for (const job of (await cluster.replication.jobs(change.guest)).filter(({ isEnabled }) => isEnabled)) {
     onProgress(`replicating to ${job.target}`);
     const likely = (await cluster.isOnline(job.target))
-      ? await driver.live.send(cluster, change, job).then(() => undefined, reasonOf)
+      ? await driver.send(cluster, change, job).then(() => undefined, reasonOf)
       : "it is offline";
     if (likely !== undefined && change.kind === "undo") {
       throw new UserError(
@@ -164,7 +164,7 @@ export async function finishSwitch(
     results.push(likely === undefined ? `replicated to ${job.target}` : { warning });
   }
   // The timer tries again, and reports what keeps failing.
-  await obstacleOf(() => driver.live.tidy(cluster, change.guest));
+  await obstacleOf(() => driver.tidy(cluster, change.guest));
   await endSwitch(cluster, change.guest);
   return results;
 }

@@ -61,12 +61,10 @@ async function tidy(cluster: Cluster, known: PointGuest): Promise<void> {
   const cause = await runTask(cluster, known.id, "prune", async () => {
     const guest = await readAgain(cluster, known);
     if (!guest) return undefined;
-    if (await driver.live.isUntidy(cluster, guest, guest.onDisks)) {
+    if (await driver.isUntidy(cluster, guest, guest.onDisks)) {
       const obstacle = (await guestObstacle(cluster, guest)) ?? (await nodeObstacle(cluster));
       if (obstacle !== undefined) return waiting(obstacle);
-      await routinely("the replicas have caught up with a restore", () =>
-        driver.live.tidy(cluster, guest.id),
-      );
+      await routinely("the replicas have caught up with a restore", () => driver.tidy(cluster, guest.id));
     }
     return waiting(await prune(cluster, guest, retentionIn(await readSettings(cluster.here))));
   });
@@ -91,8 +89,8 @@ async function takePoint(cluster: Cluster, known: PointGuest, point: string, spa
   const shortage = await lackOfSpace(cluster, guest, space);
   if (shortage !== undefined) return { cause: "space", warning: shortage } as const;
   await saveConfig(here, id, settingsToStore(guest.text));
-  const outcome = await driver.points
-    .take(cluster, guest, await volumesToTake(cluster, guest), point)
+  const outcome = await driver
+    .takePoint(cluster, guest, await volumesToTake(cluster, guest), point)
     .catch(async (error: unknown) => {
       await deleteSavedConfig(here, id);
       throw error;

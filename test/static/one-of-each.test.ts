@@ -53,7 +53,7 @@ const RULES: readonly Rule[] = [
   {
     what: "knowing ZFS",
     pattern: /\.zfs\b|\{(?: \w+,)* zfs(?:, \w+)* \}|from "[^"]*\/zfs\//,
-    home: ["model/disks/zfs/", "model/disks/route/"],
+    home: ["model/disks/zfs/", "model/disks/disks.ts"],
     except: {
       "pve/nodes.ts": "It gives each node its ZFS commands.",
       "model/registry/zfs.ts": "It declares the names.",
@@ -66,7 +66,7 @@ const RULES: readonly Rule[] = [
     // Reading the jobs and their lock is open to all, and model/activity/ pauses and resumes them.
     pattern:
       /\breplication\s*\.(?!jobs|isIdle|setEnabled)\w+\(|await requestJobRemoval\(|\} = cluster\.replication\b/,
-    home: ["model/disks/zfs/", "model/disks/thin/"],
+    home: ["model/disks/zfs/", "model/disks/thin/", "model/disks/disks.ts", "model/disks/replicas.ts"],
     except: {
       "membership/leave/": "It removes every entry of Proxmox that names the node, whoever has created it.",
     },

@@ -15,6 +15,7 @@ import { UserError } from "../../errors.ts";
 import { clock } from "../../host/clock.ts";
 import type { Cluster } from "../../model/cluster.ts";
 import { driver } from "../../model/disks/disks.ts";
+import { demote, isCurrent } from "../../model/disks/thin/handover.ts";
 import { readFailovers, readOpenFailovers } from "../../model/records/failover-file.ts";
 import { freeTime, nameOf } from "../../model/records/failovers.ts";
 import { type Handover, migrationState } from "../../model/records/migration.ts";
@@ -74,14 +75,14 @@ async function changeOwner(cluster: Cluster, { guest: planned, source, target }:
   await driver.sync(cluster, source, job.id);
   await driver.promote(cluster, target, guest, { wasStopped: true });
   if (snapshots.length > 0) await saveConfig(cluster.here, { guest: guest.id, takenMs }, text);
-  const isCurrent = () => driver.handover.isCurrent(config, guest, source, target);
-  if ((await guests.isRunning(source, guest)) || !(await isCurrent())) throw changed(guest, WRITTEN);
+  const isUnchanged = () => isCurrent(config, guest, source, target);
+  if ((await guests.isRunning(source, guest)) || !(await isUnchanged())) throw changed(guest, WRITTEN);
   await guests.reassign(target, guest, (present) => {
     if (present !== text) throw changed(guest, "its configuration was edited after the last sync");
     return withoutSnapshots(text, snapshots);
   });
   await guests.hasArrived(guest.id, target.name);
-  if ((await isCurrent()) || (await guests.isRunning(target, guest))) return;
+  if ((await isUnchanged()) || (await guests.isRunning(target, guest))) return;
   await guests.reassign(source, { ...guest, home: target.name }, () => text);
   await guests.hasArrived(guest.id, source.name);
   throw changed(guest, WRITTEN);
@@ -127,7 +128,7 @@ export async function settleHandover(cluster: Cluster, id: string): Promise<void
     const node = await cluster.node(name);
     // Otherwise the node could boot after a power failure with the guest, but without its disks.
     await Promise.all([node, owner].map(syncNode));
-    await driver.handover.demote(cluster, node, guest, name === from ? takenMs : undefined);
+    await demote(cluster, node, guest, name === from ? takenMs : undefined);
     await removeOldCloudInit(cluster, guest, node);
   }
   // A start generates the drive, but a backup or a clone of the stopped guest needs it before that.

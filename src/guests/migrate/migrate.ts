@@ -69,7 +69,7 @@ export async function planMigrations(
   const planned = all.filter(
     (one, index) => all.findIndex(({ sync }) => isSameReplica(sync, one.sync)) === index,
   );
-  const syncs = await planSyncs(cluster, { planned, replicated: [] }, request);
+  const syncs = await planSyncs({ planned, replicated: [] }, request);
   const isLong =
     planned.reduce((sum, { sync }) => sum + sendingMs(sync.leftBytes, sync.mbit), 0) > LONGEST_WAIT_MS;
   const later = migrations.filter(({ initialSyncs }) => isLong && initialSyncs?.length);

@@ -2,6 +2,7 @@ import { dirname } from "node:path/posix";
 import { obstacleOf, summaryOf, UserError } from "../../errors.ts";
 import type { Cluster } from "../../model/cluster.ts";
 import { driver } from "../../model/disks/disks.ts";
+import { hasIndependentSnapshots } from "../../model/disks/names.ts";
 import { assertNoOlderNodes } from "../../model/disks/thin/refusals.ts";
 import { readFailovers } from "../../model/records/failover-file.ts";
 import { isRestorePoint, nameOf, type SavedDisk } from "../../model/records/failovers.ts";
@@ -110,7 +111,7 @@ export async function assertHasOrigins(cluster: Cluster, guest: GuestSetup, targ
   const volumes = await driver.volumesOf(target, { guest: guest.id, otherPools });
   const guids = [...volumes.values()].flatMap(({ snapshots }) => snapshots.map(({ guid }) => guid));
   const isInTheWay = async ({ node, dataset, origin }: SavedDisk) => {
-    if (!origin || driver.points.areIndependent(dataset) || guids.includes(origin)) return false;
+    if (!origin || hasIndependentSnapshots(dataset) || guids.includes(origin)) return false;
     const saved = (await driver.list(cluster, [node], [guest.id])).nodes.get(node)?.get(dataset);
     // Data of a deleted guest with this VMID is no clone of this guest's volumes.
     return !saved || saved.fork !== undefined;

@@ -193,7 +193,6 @@ export async function expectedMbit(source: Host, { target, limitMbit }: SyncSett
 
 /** Plans the initial syncs over the network, and the new settings of the guests that are already replicated. */
 export async function planSyncs(
-  cluster: Cluster,
   { planned, replicated }: Pick<Findings, "planned" | "replicated">,
   request: SyncRequest,
 ): Promise<Plan> {
@@ -208,7 +207,7 @@ export async function planSyncs(
     steps.push(queueStep(source, own));
   }
   const settings = { schedule: request.schedule, limitMbit: request.limitMbit };
-  steps.push(...replicated.flatMap((one) => driver.settingsSteps(cluster, one, settings)));
+  steps.push(...replicated.flatMap((one) => one.settingsSteps(settings)));
   const isOnlySettings = planned.length === 0 && replicated.some(({ jobKind }) => jobKind === "zfs");
   const losses = isOnlySettings ? rateNotes(request.limitMbit) : syncNotes(planned);
   return { title: "Plan", steps, losses };

@@ -63,7 +63,7 @@ export async function replicateGuests(
   phase[skipped.length > 0 ? "warn" : "ok"](`${planned.length} to replicate`);
   ui.progress.note(...describeFindings(findings));
   const [syncs, { steps, losses, protections }] = await Promise.all([
-    seedTo ? planSeedTo(cluster, config, planned, seedTo) : planSyncs(cluster, findings, options),
+    seedTo ? planSeedTo(cluster, config, planned, seedTo) : planSyncs(findings, options),
     planOutcome(cluster, config, [...planned.map(({ facts }) => facts), ...replicated]),
   ]);
   const plan = {

@@ -4,9 +4,8 @@ import { UserError } from "../../errors.ts";
 import { counted, size } from "../../format.ts";
 import type { Plan, Step } from "../../host/step.ts";
 import type { Cluster } from "../../model/cluster.ts";
-import { driver } from "../../model/disks/disks.ts";
 import { refusal } from "../../model/disks/driver.ts";
-import { removalOf } from "../../model/disks/names.ts";
+import { hasIndependentSnapshots, removalOf } from "../../model/disks/names.ts";
 import { type FailoverRecord, isWholeDisk } from "../../model/records/failovers.ts";
 import { describePoint } from "../../model/versions/choose.ts";
 import type { DiskVersion, Version, Versions } from "../../model/versions/version.ts";
@@ -85,7 +84,7 @@ async function planSnapshot(
   const { guest: id, snapshot = "", section, timeMs } = point;
   const guest = await readOwner(cluster, id, { guests, nodes });
   for (const { node, volume, snapshot: one } of point.disks.flatMap(({ copies }) => copies)) {
-    if (driver.points.areIndependent(volume)) continue;
+    if (hasIndependentSnapshots(volume)) continue;
     const clone = [...(nodes.get(node)?.values() ?? [])].find(
       ({ name, base }) => one && base === one.guid && !isSaved(name),
     );

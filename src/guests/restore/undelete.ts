@@ -147,7 +147,7 @@ function recreateStep(cluster: Cluster, change: UndeleteSwitch): Step {
       }
       await copyPointConfigs(node, change);
       await syncNode(node);
-      await driver.live.exchange(cluster, change, guest);
+      await driver.exchange(cluster, change, guest);
       await deleteFailover(cluster.here, source);
       const replicas = await readReplicas(node, config.storages, [guest]);
       // Proxmox has deleted every volume that the guest owned, and a new guest may have got its name since.

@@ -3,6 +3,7 @@
 import { reasonOf, UserError } from "../../errors.ts";
 import type { Cluster } from "../../model/cluster.ts";
 import { driver } from "../../model/disks/disks.ts";
+import { syncSoon } from "../../model/disks/replicas.ts";
 import { REPLICA_DIFFERS, type TestResult } from "../../model/records/scheduled-tests.ts";
 import type { GuestSetup } from "../../pve/guests/guest.ts";
 import { jobsOf } from "../../pve/replication/jobs.ts";
@@ -32,7 +33,7 @@ export async function withComparison(
         remarks.push(`${replica} was not compared, because ${guest.home} no longer has that sync`);
       if (comparison === "different") {
         failures.push(`${replica} ${REPLICA_DIFFERS}`);
-        await driver.syncSoon(cluster, job);
+        await syncSoon(cluster, job);
       }
     } catch (error) {
       if (!(error instanceof UserError)) throw error;

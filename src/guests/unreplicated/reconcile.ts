@@ -5,6 +5,7 @@ import { abandonedJobs, pauseJobs, readPauses, wantedJobs } from "../../model/ac
 import { isMigratingWith, mayBeMigrating } from "../../model/activity/read.ts";
 import type { Cluster } from "../../model/cluster.ts";
 import { driver } from "../../model/disks/disks.ts";
+import { syncSoon } from "../../model/disks/replicas.ts";
 import type { Scope } from "../../model/disks/volume.ts";
 import { hasConflict } from "../../model/merge/conflicts.ts";
 import { editFailovers, readOpenFailovers } from "../../model/records/failover-file.ts";
@@ -140,7 +141,7 @@ async function compare(
   if (!difference.hasData && outcome === "off" && abandoned.length === 0) {
     await driver.release(node, scope);
     // A run that failed at the hold, or while the node was off, would otherwise be retried only after up to 30 minutes.
-    if (job) await driver.syncSoon(cluster, job, "if it has failed");
+    if (job) await syncSoon(cluster, job, "if it has failed");
     return undefined;
   }
   const times = { takenMs: clock.now(), copiedMs: difference.copiedMs };

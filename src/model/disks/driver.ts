@@ -4,80 +4,51 @@
  * test/unit/model/disks/contract.ts checks a driver.
  */
 
-import { UserError } from "../../errors.ts";
+import { reasonOf, UserError } from "../../errors.ts";
 import type { Reader } from "../../host/host.ts";
-import type { StepResult } from "../../host/step.ts";
 import type { GuestConfig } from "../../pve/guests/config.ts";
 import type { GuestSetup } from "../../pve/guests/guest.ts";
-import type { PveNode } from "../../pve/nodes.ts";
-import type { ReplicationJob } from "../../pve/replication/jobs.ts";
+import type { ClusterConfig, PveNode } from "../../pve/nodes.ts";
+import type { ReplicaId } from "../../pve/replication/jobs.ts";
 import type { PoolSpace } from "../../storage/pool.ts";
 import type { Cluster } from "../cluster.ts";
+import type { Failover, SavedDisk } from "../records/failovers.ts";
+import type { InitialSync } from "../records/initial-syncs.ts";
 import type { DataSwitch, DiskSwitch } from "../records/switches.ts";
-import type { Volume } from "./volume.ts";
+import type { FootprintItem } from "./footprint.ts";
+import type { Discarded, Removal, RemovalPlan, Replica, ReplicaReader, SyncControl } from "./replicas.ts";
+import type { Difference, SaveOptions, Sides } from "./unreplicated.ts";
+import type { ComparableVolume, SavedScope, Scope, Volume } from "./volume.ts";
 
-export interface VersionDriver {
+/** What every kind of storage has to do in its own way. disks.ts adds the work that only one kind has. */
+export interface Driver {
+  /** The names of those of the pools that the node has, and of all volumes in them. This is cheap. */
+  names(node: PveNode, pools: readonly string[]): Promise<string[]>;
+  /** Those of the volumes that exist, and an entry for each of their pools that does. The replicas of `guests` have their disks' names. */
+  read(
+    node: Reader,
+    names: readonly string[],
+    guests?: readonly GuestSetup[],
+  ): Promise<ReadonlyMap<string, Volume>>;
+  /** Finds the volumes by name, because the configuration may no longer list them all. Throws E_TAKEOVER without a pool. */
+  volumesOf(node: PveNode, scope: Scope): Promise<ReadonlyMap<string, ComparableVolume>>;
+  listSaved(nodes: readonly PveNode[], record: SavedScope): Promise<SavedDisk[]>;
   /** Reads all volumes of these guests. Those of other guests in the same pools are listed without their snapshots. */
   list(cluster: Cluster, nodes: readonly string[], guests: readonly string[]): Promise<Inventory>;
   /** All pools of the kinds that these volumes are on, by the part of a volume's name before the last slash. */
   space(node: Reader, volumes: readonly string[]): Promise<ReadonlyMap<string, PoolSpace>>;
+  /** Everything of tailmox that takes space in a node's pools, or keeps a volume there from being freed. */
+  footprint(cluster: Cluster, node: PveNode): Promise<FootprintItem[]>;
+
   /** Makes a writable volume with that content. Returns false if the content is gone. */
   clone(node: PveNode, content: Copy, volume: string, isContainer?: boolean): Promise<boolean>;
-  create(node: PveNode, volume: string, bytes: number): Promise<void>;
   /** Changes nothing unless `from` exists and `to` does not. */
   rename(node: PveNode, from: string, to: string): Promise<void>;
   /** Mounts saved data or a clone read-only. With `sinceMs`, it also searches the files that have changed since. */
   mount(node: PveNode, volume: string, sinceMs?: number): Promise<MountedVolume>;
   /** Unmounts and destroys volumes. Throws E_RESTORE_POINT before the first one if saved data is still in use. */
   delete(cluster: Cluster, volumes: readonly Copy[]): Promise<void>;
-  /** Reads a replica and its source in full. If they differ, the next sync repairs the replica. */
-  verify(
-    cluster: Cluster,
-    guest: GuestSetup,
-    target: string,
-    mustStop: () => Promise<boolean>,
-  ): Promise<Comparison>;
-  readonly points: PointDriver;
-  readonly live: LiveDriver;
-}
-
-/** It is "needless" if the storage checks its own data, and "unknown" if it was stopped or the source lacks that sync. */
-export type Comparison = "equal" | "different" | "unknown" | "needless";
-
-/** Scheduled restore points, and what they mean for the owner's own snapshots. */
-export interface PointDriver {
-  /** Whether this volume's snapshots depend on nothing. They then block no rollback, and stay when the guest goes back. */
-  areIndependent(volume: string): boolean;
-  /**
-   * The snapshots of these volumes, oldest first, and any points that have outlived another disk of their guests. It starts
-   * one program, because the timer calls it.
-   */
-  snapshots(node: Reader, volumes: readonly string[]): Promise<UsedSnapshot[]>;
-  /** Takes a point of all these volumes or of none. After a kill, the first volume has it only if all do. */
-  take(
-    cluster: Cluster,
-    guest: GuestSetup & { readonly text: string },
-    volumes: readonly string[],
-    point: string,
-  ): Promise<"taken" | "busy" | "changed">;
-  /** Returns false if a sync or a migration is in the way. */
-  delete(cluster: Cluster, guest: GuestSetup, snapshot: DiskSnapshot): Promise<boolean>;
-  /** Those of a guest's snapshots on which a replica or the driver depends. `count` is as in `withoutNeeded`. */
-  needed(
-    cluster: Cluster,
-    guest: GuestSetup,
-    all: readonly UsedSnapshot[],
-    count?: number,
-  ): Promise<UsedSnapshot[]>;
-  /** Whether tailmox is the reason why Proxmox has failed to delete one of its own snapshots. */
-  obstructs(node: PveNode, volumes: readonly string[], snapshot: string): Promise<boolean>;
-  /** Takes such a snapshot off the volumes, whatever depends on it. */
-  clear(node: PveNode, volumes: readonly string[], snapshot: string): Promise<void>;
-}
-
-/** The steps that make a version live, in their order (src/guests/make-live.ts). */
-interface LiveDriver {
-  /** Sends saved data to the guest's node, while the guest still runs. */
+  /** Sends saved data to the guest's node, while the guest still runs. src/guests/make-live.ts has the other steps. */
   gather(
     cluster: Cluster,
     change: DataSwitch,
@@ -86,14 +57,66 @@ interface LiveDriver {
   ): Promise<void>;
   /** Gives the stopped guest the version's disks, and its present ones their `savedName`. */
   exchange(cluster: Cluster, change: DataSwitch, wanted: GuestConfig): Promise<void>;
-  /** Lets the paused jobs continue from what the replicas share with the new disks. */
-  rebase(cluster: Cluster, change: DataSwitch): Promise<void>;
-  /** Reserves the space of thick volumes again. It only warns, so that a full pool keeps no guest off. */
-  reserve(node: PveNode, change: DataSwitch): Promise<StepResult[]>;
-  send(cluster: Cluster, change: DataSwitch, job: ReplicationJob): Promise<void>;
-  /** Whether `tidy` has work, which has had to wait for all replicas. */
-  isUntidy(cluster: Cluster, guest: GuestSetup, all: readonly DiskSnapshot[]): Promise<boolean>;
-  tidy(cluster: Cluster, guest: string): Promise<void>;
+
+  /**
+   * The snapshots of these volumes, oldest first, and any points that have outlived another disk of their guests. It starts
+   * one program, because the timer calls it.
+   */
+  snapshots(node: Reader, volumes: readonly string[]): Promise<UsedSnapshot[]>;
+  /** Takes a point of all these volumes or of none. After a kill, the first volume has it only if all do. */
+  takePoint(
+    cluster: Cluster,
+    guest: GuestSetup & { readonly text: string },
+    volumes: readonly string[],
+    point: string,
+  ): Promise<"taken" | "busy" | "changed">;
+  /** Returns false if a sync or a migration is in the way. */
+  deleteSnapshot(cluster: Cluster, guest: GuestSetup, snapshot: DiskSnapshot): Promise<boolean>;
+  /** Those of a guest's snapshots on which a replica or the driver depends. `count` is as in `withoutNeeded`. */
+  neededSnapshots(
+    cluster: Cluster,
+    guest: GuestSetup,
+    all: readonly UsedSnapshot[],
+    count?: number,
+  ): Promise<UsedSnapshot[]>;
+
+  /** Throws E_COPY_GUEST or E_COPY_STORAGE if the guest cannot be replicated there, and what `cluster.node` throws. */
+  readReplica(cluster: Cluster, config: ClusterConfig, id: ReplicaId): Promise<Replica>;
+  /** The same for many guests that have no job yet. It reads `volumes` once on each node. */
+  replicaReader(cluster: Cluster, source: PveNode, volumes: readonly string[]): ReplicaReader;
+  /** Takes one step of an initial sync, and records its progress in `sync`. After "ended", a job has taken over. */
+  advanceSync(
+    cluster: Cluster,
+    sync: InitialSync,
+    control: SyncControl,
+  ): Promise<"advanced" | "waiting" | "ended">;
+  /** Deletes what an initial sync has left on any node. Returns false if it has to be called again later. */
+  discardSync(cluster: Cluster, sync: InitialSync, extent: Discarded): Promise<boolean>;
+  /** `all` has the volumes of all removals. Throws E_COPY_IN_THE_WAY if anything else depends on the replica. */
+  planRemoval(
+    cluster: Cluster,
+    removal: Removal,
+    target: PveNode,
+    all: readonly string[],
+  ): Promise<RemovalPlan>;
+  /** Lets the replicas on `nodes` follow a volume that `home` has renamed for another VMID. */
+  renumber(home: PveNode, nodes: readonly PveNode[], old: string, renamed: string): Promise<void>;
+
+  /** Returns a reason instead if the volumes must stay as they are. `setup` is undefined for a deleted guest. */
+  compare(sides: Sides, scope: Scope, setup: GuestSetup | undefined): Promise<Difference | string>;
+  /** Whether a new disk has taken the name of one of these replicas, or one is among `stuckReplicas`, so that the guest's job keeps failing. */
+  hasReplacedDisk(
+    cluster: Cluster,
+    node: PveNode,
+    guest: string,
+    replicas: readonly Volume[],
+  ): Promise<boolean>;
+  /** Makes progress in saving what `home` lacks, and returns false once nothing is left. Throws E_COPY_ROOM. */
+  saveChanges(sides: Sides, failover: Failover, options: SaveOptions): Promise<boolean>;
+  /** Makes the volumes a replica of `home`. If they have anything that is not saved, they only stay protected. */
+  turnIntoReplica(sides: Sides, failover: Failover): Promise<void>;
+  /** Makes whole volumes the saved data of a record, without copying them. */
+  setAside(node: PveNode, record: SavedScope, volumes: readonly string[]): Promise<void>;
 }
 
 /** What some nodes have. The methods decide from that, without asking the storage again. */
@@ -165,4 +188,24 @@ export interface MountedVolume {
 
 export function refusal(likely: string, fix: string): UserError {
   return new UserError("E_RESTORE_POINT", "the restore point cannot be used in this way", { likely, fix });
+}
+
+/** What `read` returns on each node that answers, and the `unknown` of an inventory. */
+export async function readNodes<T>(
+  cluster: Cluster,
+  { members }: ClusterConfig,
+  names: readonly string[],
+  read: (node: PveNode) => Promise<T>,
+) {
+  const unknown = new Map<string, string>();
+  const answers = names.map(async (name) => {
+    try {
+      if (members.size > 1 && !(await cluster.isOnline(name))) throw new Error("it is offline");
+      return [[name, await read(await cluster.node(name))] as const];
+    } catch (error) {
+      unknown.set(name, reasonOf(error));
+      return [];
+    }
+  });
+  return { found: new Map((await Promise.all(answers)).flat()), unknown };
 }

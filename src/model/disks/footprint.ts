@@ -1,11 +1,3 @@
-import type { PveNode } from "../../pve/nodes.ts";
-import type { Cluster } from "../cluster.ts";
-
-export interface FootprintDriver {
-  /** Everything of tailmox that takes space in a node's pools, or keeps a volume there from being freed. */
-  footprint(cluster: Cluster, node: PveNode): Promise<FootprintItem[]>;
-}
-
 /** The order of the list. A kind can keep those after it from being freed, as a clone does with its snapshot. */
 export const FOOTPRINT_KINDS = [
   "hold",

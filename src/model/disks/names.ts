@@ -3,7 +3,7 @@ import { isReplicated, volumesOf } from "../../pve/guests/config.ts";
 import type { GuestSetup } from "../../pve/guests/guest.ts";
 import { datasetIn, ownerOfVolume } from "../../pve/guests/storage.ts";
 import type { ClusterConfig } from "../../pve/nodes.ts";
-import { isFileSystem, parseVolume, SAVED_PREFIX } from "../../storage/volume-names.ts";
+import { isFileSystem, isThin, parseVolume, SAVED_PREFIX } from "../../storage/volume-names.ts";
 import { type FailoverRecord, nameOf } from "../records/failovers.ts";
 
 /** Saved data is a sibling of its volume, so that it has the same encryption. Proxmox ignores a name of this form. */
@@ -43,4 +43,9 @@ export function replicatedVolumes(guest: GuestSetup): string[] {
 /** Whether a volume has the memory that a snapshot has saved. */
 export function isMemory(volume: string): boolean {
   return /vm-\d+-state-[^/]+$/.test(volume);
+}
+
+/** Whether this volume's snapshots depend on nothing. They then block no rollback, and stay when the guest goes back. */
+export function hasIndependentSnapshots(volume: string): boolean {
+  return isThin(volume);
 }

@@ -1,8 +1,7 @@
-/** The part of a driver that creates, updates and removes replicas. The queue, the plans and the consent are the feature's. */
+/** The terms in which a driver creates, updates and removes replicas. The queue, the plans and the consent are the feature's. */
 
-import type { Host } from "../../host/host.ts";
 import type { Step } from "../../host/step.ts";
-import type { ClusterConfig, PveNode } from "../../pve/nodes.ts";
+import type { PveNode } from "../../pve/nodes.ts";
 import type { JobKind, ReplicaId, ReplicationJob } from "../../pve/replication/jobs.ts";
 import type { JobSettings } from "../../pve/replication/replication.ts";
 import type { Usages } from "../../storage/pool.ts";
@@ -11,38 +10,6 @@ import type { InitialSync } from "../records/initial-syncs.ts";
 import type { SpaceNeed } from "../storages/space.ts";
 import type { ReplicatedGuest, ReplicatedVolume } from "./replicated-guest.ts";
 import type { Volume } from "./volume.ts";
-
-export interface ReplicaDriver {
-  /** Throws E_COPY_GUEST or E_COPY_STORAGE if the guest cannot be replicated there, and what `cluster.node` throws. */
-  readReplica(cluster: Cluster, config: ClusterConfig, id: ReplicaId): Promise<Replica>;
-  /** The same for many guests that have no job yet. It reads `volumes` once on each node. */
-  replicaReader(cluster: Cluster, source: PveNode, volumes: readonly string[]): ReplicaReader;
-  /** Takes one step of an initial sync, and records its progress in `sync`. After "ended", a job has taken over. */
-  advanceSync(
-    cluster: Cluster,
-    sync: InitialSync,
-    control: SyncControl,
-  ): Promise<"advanced" | "waiting" | "ended">;
-  /** Deletes what an initial sync has left on any node. Returns false if it has to be called again later. */
-  discardSync(cluster: Cluster, sync: InitialSync, extent: Discarded): Promise<boolean>;
-  /** Runs a job to its end. Throws E_COPY_FAILED. */
-  sync(cluster: Cluster, source: Host, job: string): Promise<void>;
-  /** Makes an enabled job due, without waiting for its run. */
-  syncSoon(cluster: Cluster, job: ReplicationJob, when?: "if it has failed"): Promise<void>;
-  /** The steps that change a job's schedule or rate. */
-  settingsSteps(cluster: Cluster, replica: ReplicaFacts, settings: JobSettings): Step[];
-  /** Deletes the job, and waits for a run that is under way. The replica stays. */
-  stopSyncing(cluster: Cluster, removal: Removal, job: ReplicationJob | undefined): Promise<void>;
-  /** `all` has the volumes of all removals. Throws E_COPY_IN_THE_WAY if anything else depends on the replica. */
-  planRemoval(
-    cluster: Cluster,
-    removal: Removal,
-    target: PveNode,
-    all: readonly string[],
-  ): Promise<RemovalPlan>;
-  /** Lets the replicas on `nodes` follow a volume that `home` has renamed for another VMID. */
-  renumber(home: PveNode, nodes: readonly PveNode[], old: string, renamed: string): Promise<void>;
-}
 
 export type ReplicaReader = (guest: ReplicatedGuest, target: string) => Promise<Replica>;
 
@@ -78,6 +45,8 @@ export interface Replica extends ReplicaFacts {
   missingTemplates(): string[];
   /** Throws E_COPY_IN_THE_WAY if the sync could overwrite data, and E_COPY_STORAGE if it would decrypt a disk. */
   assertSafe(sync: InitialSync): Promise<void>;
+  /** The steps that change the job's schedule or rate. */
+  settingsSteps(settings: JobSettings): Step[];
   /** Takes the snapshots for a seed disk. The replica has to be read again afterwards. */
   beginSeed(): Promise<void>;
   /** The streams that the target lacks, in order for each disk. */
@@ -132,4 +101,18 @@ export function union(some: readonly string[], more: readonly string[]): string[
 
 export function bytesOf(streams: readonly Pick<SeedStream, "bytes">[]): number {
   return streams.reduce((sum, { bytes }) => sum + bytes, 0);
+}
+
+/** Makes an enabled job due, without waiting for its run. */
+export async function syncSoon(
+  cluster: Cluster,
+  job: ReplicationJob,
+  when?: "if it has failed",
+): Promise<void> {
+  const { replication } = cluster;
+  if (!job.isEnabled || job.source === undefined) return;
+  const source = await cluster.node(job.source);
+  if (when && !(await replication.isIdle(source, job.guest, 10))) return;
+  if (when && !(await replication.state(source, job))?.fail_count) return;
+  await replication.scheduleNow(source, job.id);
 }

@@ -1,11 +1,9 @@
 /**
- * The part of a driver that looks after what a guest has written on a node that no longer owns it. The feature decides
+ * The terms in which a driver looks after what a guest has written on a node that no longer owns it. The feature decides
  * when, in this order: `protect`, `compare`, and then either `release`, or `saveChanges` and `turnIntoReplica`. Each of
- * these derives its progress from the disks. If a driver's syncs never overwrite a guest's volume, it has nothing to do in
- * `protect`, `release`, `keepBases`, `leave` and `reattach`, and offers `findLeftOver` instead.
+ * these derives its progress from the disks.
  */
 
-import type { Host } from "../../host/host.ts";
 import { allVolumesOf, isReplicated } from "../../pve/guests/config.ts";
 import { configPath, type GuestSetup, readSetup } from "../../pve/guests/guest.ts";
 import { datasetIn } from "../../pve/guests/storage.ts";
@@ -15,48 +13,8 @@ import type { Transfers } from "../../storage/pipe.ts";
 import type { Cluster } from "../cluster.ts";
 import { leftOutOn } from "../guests/left-out.ts";
 import { readAdjustments } from "../records/adjustments.ts";
-import type { Failover, FailoverRecord, SavedDisk } from "../records/failovers.ts";
-import type { SavedScope, Scope, Volume } from "./volume.ts";
-
-export interface UnreplicatedDriver {
-  /**
-   * Keeps any sync from overwriting what has been written so far. "quick" may miss the last writes. "once" is for a guest
-   * that keeps running, and leaves it at the protection that is there.
-   */
-  protect(node: PveNode, scopes: readonly Scope[], how?: "quick" | "once"): Promise<void>;
-  release(node: PveNode, scope: Scope): Promise<void>;
-  /** The guests of other nodes that have to be compared here although nothing protects their volumes, each with its pools. */
-  findLeftOver(config: ClusterConfig, node: PveNode): Promise<ReadonlyMap<string, string[]>>;
-  /** Ends the syncs of these guests that are arriving on a node, and discards the unfinished ones of `volumes`. */
-  endTransfers(
-    cluster: Cluster,
-    node: Host,
-    guests: readonly string[],
-    volumes?: readonly string[],
-  ): Promise<void>;
-  /** Returns a reason instead if the volumes must stay as they are. `setup` is undefined for a deleted guest. */
-  compare(sides: Sides, scope: Scope, setup: GuestSetup | undefined): Promise<Difference | string>;
-  /** Whether a new disk has taken the name of one of these replicas, or one is among `stuckReplicas`, so that the guest's job keeps failing. */
-  hasReplacedDisk(
-    cluster: Cluster,
-    node: PveNode,
-    guest: string,
-    replicas: readonly Volume[],
-  ): Promise<boolean>;
-  /** Makes progress in saving what `home` lacks, and returns false once nothing is left. Throws E_COPY_ROOM. */
-  saveChanges(sides: Sides, failover: Failover, options: SaveOptions): Promise<boolean>;
-  /** The changes at which `saveChanges` has thrown, because the failed node has no space at all. */
-  readWaiting(failed: PveNode, home: PveNode, record: SavedScope): Promise<WaitingChanges[]>;
-  /** Makes the volumes a replica of `home`. If they have anything that is not saved, they only stay protected. */
-  turnIntoReplica(sides: Sides, failover: Failover): Promise<void>;
-  /** Makes whole volumes the saved data of a record, without copying them. */
-  setAside(node: PveNode, record: SavedScope, volumes: readonly string[]): Promise<void>;
-  /** Keeps syncs from deleting what the saved data of these records is based on, or lets them again. */
-  keepBases(node: PveNode, records: readonly FailoverRecord[], to?: "hold" | "release"): Promise<void>;
-  /** Puts left disks out of the reach of syncs, under their own names. `reattach` reverses that. */
-  leave(node: PveNode, volumes: readonly string[]): Promise<void>;
-  reattach(node: PveNode, volumes: readonly string[]): Promise<void>;
-}
+import type { SavedDisk } from "../records/failovers.ts";
+import type { Volume } from "./volume.ts";
 
 export interface Sides {
   readonly cluster: Cluster;

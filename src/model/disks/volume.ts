@@ -1,9 +1,5 @@
-import type { Reader } from "../../host/host.ts";
-import type { GuestSetup } from "../../pve/guests/guest.ts";
 import type { PveNode } from "../../pve/nodes.ts";
 import type { Usage } from "../../storage/pool.ts";
-import type { Cluster } from "../cluster.ts";
-import type { SavedDisk } from "../records/failovers.ts";
 
 /** What the features see of a volume on one node. */
 export interface Volume extends Usage {
@@ -53,29 +49,3 @@ export interface Scope {
 
 /** Where to look for the data that one record has saved. */
 export type SavedScope = Scope & { readonly takenMs: number };
-
-export interface VolumeReader {
-  /** The names of those of the pools that the node has, and of all volumes in them. This is cheap. */
-  names(node: PveNode, pools: readonly string[]): Promise<string[]>;
-  /** Those of the volumes that exist, and an entry for each of their pools that does. The replicas of `guests` have their disks' names. */
-  read(
-    node: Reader,
-    names: readonly string[],
-    guests?: readonly GuestSetup[],
-  ): Promise<ReadonlyMap<string, Volume>>;
-  /** Finds the volumes by name, because the configuration may no longer list them all. Throws E_TAKEOVER without a pool. */
-  volumesOf(node: PveNode, scope: Scope): Promise<ReadonlyMap<string, ComparableVolume>>;
-  listSaved(nodes: readonly PveNode[], record: SavedScope): Promise<SavedDisk[]>;
-  /** Returns a wrapper for nodes, with which each of them lists a pool's names only once. */
-  listingOnce(): (node: PveNode) => PveNode;
-  /**
-   * Makes a node's replica usable as the guest's disks, before the guest is reassigned there. It can be repeated. Other
-   * volumes with those names become saved data. `wasStopped` says that the guest was off during the last sync.
-   */
-  promote(
-    cluster: Cluster,
-    node: PveNode,
-    guest: GuestSetup,
-    options?: { readonly wasStopped: boolean },
-  ): Promise<void>;
-}

@@ -19,7 +19,7 @@ import { guestOfDisk, isSaved, isThin } from "../../storage/volume-names.ts";
 import type { Cluster } from "../cluster.ts";
 import { driver } from "../disks/disks.ts";
 import { type Copy, type DiskSnapshot, type ListedVolume, pointOf } from "../disks/driver.ts";
-import { savedName, volumeOf } from "../disks/names.ts";
+import { hasIndependentSnapshots, savedName, volumeOf } from "../disks/names.ts";
 import type { Volume } from "../disks/volume.ts";
 import { readFailovers } from "../records/failover-file.ts";
 import {
@@ -253,7 +253,7 @@ function isLeaving(
   { name, section, disks }: DiskVersion,
 ): boolean {
   const copies = disks.flatMap((disk) => disk.copies);
-  if (stored.has(`${id} ${name}`) && copies.some(({ volume }) => driver.points.areIndependent(volume)))
+  if (stored.has(`${id} ${name}`) && copies.some(({ volume }) => hasIndependentSnapshots(volume)))
     return false;
   const hasDisks = copies.some(({ volume }) => nodes.get(home)?.has(volume));
   return section === undefined && hasDisks && !copies.some(({ node }) => node === home);
@@ -299,7 +299,7 @@ function savedPoints(
   // A disk that was added later stayed with the guest, and so did its snapshots.
   const namesFor = (volume: string) => [
     savedName(saved, volume),
-    ...(isOfDeleted || driver.points.areIndependent(volume) ? [] : [volume]),
+    ...(isOfDeleted || hasIndependentSnapshots(volume) ? [] : [volume]),
   ];
   const inside = snapshotPoints(seen, { id: saved.guest, tool: head.tool }, text, namesFor)
     .filter(({ section }) => savedText !== undefined || section === undefined)

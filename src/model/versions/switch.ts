@@ -19,7 +19,7 @@ import { syncNode } from "../../pve/publish-address.ts";
 import { isThin } from "../../storage/volume-names.ts";
 import type { Cluster } from "../cluster.ts";
 import { driver } from "../disks/disks.ts";
-import { savedName } from "../disks/names.ts";
+import { hasIndependentSnapshots, savedName } from "../disks/names.ts";
 import { isRecordOf, readAdjustments } from "../records/adjustments.ts";
 import { editFailovers } from "../records/failover-file.ts";
 import type { FormerState, SavedDisk } from "../records/failovers.ts";
@@ -39,7 +39,7 @@ export async function switchVersion(cluster: Cluster, node: PveNode, guest: Gues
   await syncNode(node);
   await exchange(cluster, node, guest, change);
   await recordSaved(cluster, node, change);
-  await driver.live.rebase(cluster, change);
+  await driver.rebase(cluster, change);
 }
 
 /** Snapshots that depend on the present state leave with it, and so does the memory that they saved. */
@@ -57,7 +57,7 @@ async function exchange(cluster: Cluster, node: PveNode, guest: GuestSetup, chan
     ? await withAllSnapshots(readConfig, change, chosen, present)
     : chosen;
   const parsed = parseGuestConfig(wanted);
-  await driver.live.exchange(cluster, change, parsed);
+  await driver.exchange(cluster, change, parsed);
   const read = () => readReplicas(node, config.storages, [parsed]);
   const corrected = withCorrections(wanted, findCorrections(parsed, await read()));
   await exchangeMemory(node, config, change, parseGuestConfig(present), parseGuestConfig(corrected));
@@ -76,7 +76,7 @@ async function exchange(cluster: Cluster, node: PveNode, guest: GuestSetup, chan
 
 /** Whether the guest keeps its later snapshots and points. */
 export function keepsSnapshots({ disks }: DataSwitch): boolean {
-  return disks.every(({ volume }) => driver.points.areIndependent(volume));
+  return disks.every(({ volume }) => hasIndependentSnapshots(volume));
 }
 
 /** Reads a saved configuration, which may have been written on a node with other storages. */

@@ -1,6 +1,6 @@
 /** Which guests and disks get scheduled restore points. */
 
-import { driver } from "../../../model/disks/disks.ts";
+import { hasIndependentSnapshots } from "../../../model/disks/names.ts";
 import { moveAdvice, moveToThinAdvice } from "../../../model/storages/unreplicable.ts";
 import { isImage, isReplicated, isSet, systemDiskOf, tagsOf, volumesOf } from "../../../pve/guests/config.ts";
 import type { GuestSetup } from "../../../pve/guests/guest.ts";
@@ -54,7 +54,7 @@ function blockerOf(
     volumesOf({ settings: guest.sections.get(name) ?? new Map() })
       .filter((volume) => !hasJob || !isReplicated(volume))
       .flatMap(({ volid }) => guest.disks.find((disk) => disk.volid === volid)?.dataset ?? [])
-      .filter((dataset) => !driver.points.areIndependent(dataset))
+      .filter((dataset) => !hasIndependentSnapshots(dataset))
       .map((dataset) => ({ name, dataset })),
   );
   const snapshot = blocked.at(-1)?.name;

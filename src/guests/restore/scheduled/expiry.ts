@@ -56,7 +56,7 @@ async function obstacleTo(
     if (!(await cluster.isOnline(name))) return { until: `${name} is online` };
     const volumes = savedDisks.map(({ dataset }) => dataset);
     const node = await cluster.node(name);
-    const snapshots = await driver.points.snapshots(node, volumes);
+    const snapshots = await driver.snapshots(node, volumes);
     hasClones ||= snapshots.some(({ clones }) => clones.some((clone) => !own.includes(clone)));
     // A disk that was never replicated may be the only copy of one that Proxmox would have kept.
     const found = await driver.read(node, volumes);

@@ -5,7 +5,7 @@ import type { Cluster } from "../../../model/cluster.ts";
 import { driver } from "../../../model/disks/disks.ts";
 import type { UsedSnapshot } from "../../../model/disks/driver.ts";
 import { pointOf } from "../../../model/disks/driver.ts";
-import { ownVolumes } from "../../../model/disks/names.ts";
+import { hasIndependentSnapshots, ownVolumes } from "../../../model/disks/names.ts";
 import { readFailovers } from "../../../model/records/failover-file.ts";
 import { isOpen } from "../../../model/records/failovers.ts";
 import { listPointConfigs } from "../../../model/records/saved-configs.ts";
@@ -74,7 +74,7 @@ async function withPoints(
     return { setup, text, snapshots, volumes: [...new Set(asksLvm ? volumes : withoutThin(volumes))] };
   });
   const all = node
-    ? await driver.points.snapshots(
+    ? await driver.snapshots(
         node,
         guests.flatMap(({ volumes }) => volumes),
       )
@@ -125,7 +125,7 @@ async function withPoints(
       .filter(({ timeMs }) => earlier.every(({ copiedMs }) => copiedMs < timeMs))
       .sort((a, b) => a.timeMs - b.timeMs);
     const position = ({ parts: [first] }: ScheduledPoint) =>
-      first ? (driver.points.areIndependent(first.volume) ? all : onDisks).indexOf(first) : -1;
+      first ? (hasIndependentSnapshots(first.volume) ? all : onDisks).indexOf(first) : -1;
     const points = [...elsewhere, ...listed, ...plain].sort((a, b) => position(a) - position(b));
     const awaitsPoints = arrived.has(setup.id);
     return {

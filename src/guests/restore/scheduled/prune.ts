@@ -6,6 +6,7 @@ import { routinely } from "../../../host/unattended.ts";
 import type { Cluster } from "../../../model/cluster.ts";
 import { driver } from "../../../model/disks/disks.ts";
 import { pointOf } from "../../../model/disks/driver.ts";
+import { hasIndependentSnapshots } from "../../../model/disks/names.ts";
 import { nodeObstacle } from "../../../model/parts/runner.ts";
 import { readFailovers } from "../../../model/records/failover-file.ts";
 import { isOpen } from "../../../model/records/failovers.ts";
@@ -41,7 +42,7 @@ export async function deletePoint(cluster: Cluster, guest: GuestSetup, point: Sc
   const node = await cluster.node(guest.home);
   if (point.isListed)
     return (await deleteSnapshot(node, guest, point.name)) === "backup" ? BACKUP_RUNS : undefined;
-  for (const part of point.parts) if (!(await driver.points.delete(cluster, guest, part))) return IS_BUSY;
+  for (const part of point.parts) if (!(await driver.deleteSnapshot(cluster, guest, part))) return IS_BUSY;
   await deleteSavedConfig(node, { guest: guest.id, point: point.name });
   return undefined;
 }
@@ -88,7 +89,7 @@ export async function withoutNeeded(
   if (points.length === 0 || (await isSending(await cluster.node(guest.home), guest.id))) return [];
   const records = await readFailovers(cluster.here, guest.id);
   const origins = records.flatMap(({ savedDisks }) =>
-    savedDisks.flatMap(({ dataset, origin }) => (driver.points.areIndependent(dataset) ? [] : origin)),
+    savedDisks.flatMap(({ dataset, origin }) => (hasIndependentSnapshots(dataset) ? [] : origin)),
   );
   // Any point from before a failover may be the last one that the guest shares with what the failed node has.
   const failedMs = Math.max(-1, ...records.filter(isOpen).map(({ takenMs }) => takenMs));
@@ -96,7 +97,7 @@ export async function withoutNeeded(
     ({ timeMs, parts }) =>
       timeMs > failedMs && !parts.some((one) => one.isInUse || origins.includes(one.guid)),
   );
-  const needed = free.length > 0 ? await driver.points.needed(cluster, guest, guest.onDisks, count) : [];
+  const needed = free.length > 0 ? await driver.neededSnapshots(cluster, guest, guest.onDisks, count) : [];
   return free.filter(({ parts }) => !parts.some((one) => needed.includes(one)));
 }
 

@@ -28,7 +28,7 @@ interface Damage {
 export async function findDamage(cluster: Cluster, guest: PointGuest): Promise<Damage | undefined> {
   const unfinished = guest.snapshots.filter(({ state }) => state !== undefined);
   const isObstructed = async ({ name }: GuestSnapshot) =>
-    driver.points.obstructs(cluster.here, volumesAt(await cluster.config(), guest, name), name);
+    driver.obstructs(cluster.here, volumesAt(await cluster.config(), guest, name), name);
   const leftovers: GuestSnapshot[] = [];
   for (const one of unfinished)
     if (one.isScheduled || (one.state === "delete" && (await isObstructed(one)))) leftovers.push(one);
@@ -56,7 +56,7 @@ export async function repair(cluster: Cluster, known: PointGuest): Promise<strin
   const attempt = async (work: () => Promise<void>) => errors.push(await obstacleOf(work));
   for (const { name } of damage.leftovers)
     await attempt(async () =>
-      driver.points.clear(cluster.here, volumesAt(await cluster.config(), guest, name), name),
+      driver.clearSnapshot(cluster.here, volumesAt(await cluster.config(), guest, name), name),
     );
   if (damage.hasLock) await attempt(() => cluster.guests.unlock(cluster.here, guest));
   // Proxmox would forget a snapshot that a disk still has, and nothing would ever free its space.

@@ -11,6 +11,7 @@ import { because } from "../../../host/unattended.ts";
 import type { Cluster } from "../../../model/cluster.ts";
 import { driver } from "../../../model/disks/disks.ts";
 import { savedName } from "../../../model/disks/names.ts";
+import { syncSoon } from "../../../model/disks/replicas.ts";
 import { stuckReplicas, whyStranded, withoutLeftDisks } from "../../../model/disks/unreplicated.ts";
 import type { ComparableVolume, Volume } from "../../../model/disks/volume.ts";
 import { hasConflict } from "../../../model/merge/conflicts.ts";
@@ -130,7 +131,7 @@ async function handleFormer(
     await because(why, () => setAside(cluster, node, former, obsolete));
     // The guest has no replica on this node until its job runs, which may otherwise be a day later.
     const job = isRestored && findJob(await cluster.config(), { guest, target: node.name });
-    if (job) await driver.syncSoon(cluster, job);
+    if (job) await syncSoon(cluster, job);
   } else if (found.length === 0)
     return (await addToFailover(cluster, node, former.text, named, records)) ?? "done";
   return "done";

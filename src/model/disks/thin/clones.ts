@@ -8,7 +8,6 @@ import { unblockPoolsOf } from "../../../storage/thin/health.ts";
 import { type Lv, lvPath } from "../../../storage/thin/list.ts";
 import {
   clearMmp,
-  createLv,
   removeLvs,
   renameLv,
   setLvActive,
@@ -26,13 +25,6 @@ import MOUNT_VOLUME from "./mount-volume.sh" with { type: "text" };
 import { readThin, type ThinNode } from "./pools.ts";
 import UNMOUNT_VOLUME from "./unmount-volume.sh" with { type: "text" };
 import { snapshotsOf } from "./volumes.ts";
-
-export async function createVolume(node: PveNode, volume: string, sizeBytes: number): Promise<void> {
-  const thin = await readThin(node);
-  const { vg, pool, lv } = thin.placeOf(volume);
-  if (!thin.volumes.has(volume))
-    await createLv(node, { vg, name: pool }, { name: lv, sizeBytes, as: "disk" });
-}
 
 export async function cloneVolume(
   node: PveNode,

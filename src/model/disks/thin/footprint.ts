@@ -18,12 +18,13 @@ import {
   readRecords,
   summed,
 } from "../advice.ts";
-import type { FootprintAdvice, FootprintDriver } from "../footprint.ts";
+import type { Driver } from "../driver.ts";
+import type { FootprintAdvice } from "../footprint.ts";
 import { partsOf } from "./clones.ts";
 import { fieldsOf, unfinishedIn, versionsIn } from "./layout.ts";
 import { lvOf, readStore, type Store, type StoredVersion } from "./store.ts";
 
-export const thinFootprint: FootprintDriver["footprint"] = async (cluster, node) => {
+export const thinFootprint: Driver["footprint"] = async (cluster, node) => {
   const store = await readStore(node);
   if (store.lvs.length === 0) return [];
   const records = await readRecords(cluster, node.name);

@@ -1,3 +1,5 @@
+/** What a migration needs besides a sync and `promote`, because Proxmox does not know a replica on LVM-thin. */
+
 import { dirname } from "node:path/posix";
 import { UserError } from "../../../errors.ts";
 import { clock } from "../../../host/clock.ts";
@@ -14,16 +16,14 @@ import type { Cluster } from "../../cluster.ts";
 import { editFailovers, readFailovers } from "../../records/failover-file.ts";
 import { freeTime, nameOf, type SavedData } from "../../records/failovers.ts";
 import { readSavedConfig, savePresentConfig } from "../../records/saved-configs.ts";
-import type { HandoverDriver } from "../handover.ts";
 import { ownVolumes, savedName } from "../names.ts";
 import { readThin, type ThinNode } from "./pools.ts";
 import { PROMOTING_PREFIX } from "./promote.ts";
 import { assertUnused, keepSnapshots, keepVolume, savedOn } from "./saved.ts";
 import { areLinked, replicaOn, snapshotsOf, versionsOn } from "./volumes.ts";
 
-export const thinHandover: HandoverDriver = { isCurrent, demote };
-
-async function isCurrent(config: ClusterConfig, guest: GuestSetup, source: PveNode, target: PveNode) {
+/** Whether the guest's disks on `source` are unused, and equal to the version from which `target` has made its own. */
+export async function isCurrent(config: ClusterConfig, guest: GuestSetup, source: PveNode, target: PveNode) {
   const [here, there] = await Promise.all([readThin(source), readThin(target)]);
   const promoted = replicaOn(there, guest.id);
   const sent = versionsOn(here, guest.id).find(({ id }) => id === promoted?.id);
@@ -38,7 +38,16 @@ async function isCurrent(config: ClusterConfig, guest: GuestSetup, source: PveNo
   return true;
 }
 
-async function demote(cluster: Cluster, node: PveNode, guest: GuestSetup, savedMs: number | undefined) {
+/**
+ * The reverse of `promote`, on a node that does not own the guest. Disks that have changes or snapshots become saved
+ * data. `savedMs` names that data on the node that the guest has left, whose job is then reversed.
+ */
+export async function demote(
+  cluster: Cluster,
+  node: PveNode,
+  guest: GuestSetup,
+  savedMs: number | undefined,
+) {
   const { id } = guest;
   if ((await readPveFile(node, configPath(guest, node.name))) !== undefined) {
     throw new UserError("E_GUEST_FAILED", `${node.name} regards ${guest.title} as its own`, {

@@ -1,7 +1,6 @@
 /** Translates logical volumes into the terms of ../driver.ts. */
 
 import { basename, dirname } from "node:path/posix";
-import { reasonOf } from "../../../errors.ts";
 import { readSetups } from "../../../pve/guests/guest.ts";
 import { hasThinJob } from "../../../pve/replication/jobs.ts";
 import type { Lv } from "../../../storage/thin/list.ts";
@@ -9,32 +8,24 @@ import { isSaved, RESTORING_PREFIX } from "../../../storage/volume-names.ts";
 import { nameOf } from "../../records/failovers.ts";
 import type { DataSwitch, DiskSwitch } from "../../records/switches.ts";
 import { assertCapacity } from "../../storages/space.ts";
-import type { Copy, DiskSnapshot, Inventory, ListedVolume, VersionDriver } from "../driver.ts";
+import type { Copy, DiskSnapshot, Driver, Inventory, ListedVolume } from "../driver.ts";
+import { readNodes } from "../driver.ts";
 import { volumeOf } from "../names.ts";
 import { parseVersionName, VERSION_PREFIX, versionName } from "./layout.ts";
 import { readThin, type ThinNode } from "./pools.ts";
 import { withFollowedNames } from "./renamed.ts";
 import { replicaOn, snapshotGuid, versionsOn, volumesIn } from "./volumes.ts";
 
-export const listThinVolumes: VersionDriver["list"] = async (cluster, names, ids) => {
+export const listThinVolumes: Driver["list"] = async (cluster, names, ids) => {
   const config = await cluster.config();
-  const { members, homes } = config;
+  const { homes } = config;
   const guests = await readSetups(
     config,
     ids.filter((id) => homes.has(id) && hasThinJob(config, id)),
   );
-  const unknown = new Map<string, string>();
-  const found = names.map(async (name) => {
-    try {
-      if (members.size > 1 && !(await cluster.isOnline(name))) throw new Error("it is offline");
-      const thin = await readThin(await cluster.node(name));
-      return [[name, listedIn(withFollowedNames(thin, guests))] as const];
-    } catch (error) {
-      unknown.set(name, reasonOf(error));
-      return [];
-    }
-  });
-  const nodes = new Map((await Promise.all(found)).flat());
+  const { found: nodes, unknown } = await readNodes(cluster, config, names, async (node) =>
+    listedIn(withFollowedNames(await readThin(node), guests)),
+  );
   return {
     nodes,
     unknown,

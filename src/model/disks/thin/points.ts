@@ -1,15 +1,14 @@
 /** A scheduled point is a version like that of a sync. Nothing depends on it, and it is in the way of nothing. */
 
 import { parseVolume } from "../../../storage/volume-names.ts";
-import type { PointDriver } from "../driver.ts";
+import type { Driver } from "../driver.ts";
 import { versionDisksIn } from "./inventory.ts";
 import { versionsIn } from "./layout.ts";
 import { readThin } from "./pools.ts";
 import { deleteVersion, readStore } from "./store.ts";
 import { takeVersion } from "./take.ts";
 
-export const thinPoints: Omit<PointDriver, "obstructs" | "clear"> = {
-  areIndependent: () => true,
+export const thinPoints: Pick<Driver, "snapshots" | "takePoint" | "deleteSnapshot" | "neededSnapshots"> = {
   async snapshots(node, volumes) {
     const guests = new Set(volumes.map((volume) => parseVolume(volume)?.guest));
     const isLeftOver = (volume: string) =>
@@ -18,12 +17,12 @@ export const thinPoints: Omit<PointDriver, "obstructs" | "clear"> = {
       .filter(({ volume, kind }) => volumes.includes(volume) || (kind === "point" && isLeftOver(volume)))
       .map(({ lv, ...snapshot }) => ({ ...snapshot, isInUse: lv.isOpen, clones: [] }));
   },
-  async take(cluster, guest, volumes, point) {
+  async takePoint(cluster, guest, volumes, point) {
     const version = await takeVersion(cluster, guest, volumes, { point });
     return typeof version === "string" ? version : "taken";
   },
   // The other disks go too, because they would no longer be listed.
-  async delete(cluster, { id, home }, { guid }) {
+  async deleteSnapshot(cluster, { id, home }, { guid }) {
     const node = await cluster.node(home);
     const version = versionsIn((await readStore(node)).lvs, id).find(({ disks }) =>
       disks.some((one) => one.guid === guid),
@@ -34,5 +33,5 @@ export const thinPoints: Omit<PointDriver, "obstructs" | "clear"> = {
     await deleteVersion(node, version);
     return true;
   },
-  needed: async (_cluster, _guest, all) => all.filter(({ kind }) => kind === "sync"),
+  neededSnapshots: async (_cluster, _guest, all) => all.filter(({ kind }) => kind === "sync"),
 };

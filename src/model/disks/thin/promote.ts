@@ -45,6 +45,7 @@ interface Disk {
   readonly provisional: Lv | undefined;
 }
 
+/** It precedes the reassignment. `wasStopped` says that the guest was off during the last sync. */
 export async function promote(
   cluster: Cluster,
   node: PveNode,

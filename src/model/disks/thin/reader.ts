@@ -2,15 +2,14 @@ import { dirname } from "node:path/posix";
 import { UserError } from "../../../errors.ts";
 import type { Reader } from "../../../host/host.ts";
 import { guestOfDisk, isThin, shownName } from "../../../storage/volume-names.ts";
-import type { ComparableVolume, Scope, VolumeReader } from "../volume.ts";
+import type { Driver } from "../driver.ts";
+import type { ComparableVolume, Scope } from "../volume.ts";
 import { readThin, type ThinNode } from "./pools.ts";
-import { promote } from "./promote.ts";
 import { withFollowedNames } from "./renamed.ts";
 import { savedOn } from "./saved.ts";
 import { type ThinVolume, volumesIn } from "./volumes.ts";
 
-/** One program lists all of a node's volumes, so there is no listing to remember. */
-export const thinVolumes: Omit<VolumeReader, "listingOnce"> = {
+export const thinVolumes: Pick<Driver, "names" | "read" | "volumesOf" | "listSaved"> = {
   async names(node, pools) {
     const all = [...volumesIn(await readThin(node)).keys()];
     return all.filter((name) => pools.includes(name) || pools.includes(dirname(name)));
@@ -29,7 +28,6 @@ export const thinVolumes: Omit<VolumeReader, "listingOnce"> = {
     const found = nodes.map(async (node) => savedOn(node.name, await readScope(node, record), record));
     return (await Promise.all(found)).flat();
   },
-  promote,
 };
 
 /** Throws E_TAKEOVER if the node lacks one of the scope's `pools`, whose volumes would seem to be gone. */

@@ -16,43 +16,20 @@ import type { Cluster } from "../../cluster.ts";
 import type { InitialSync } from "../../records/initial-syncs.ts";
 import { formatRate } from "../../uplinks.ts";
 import { recordAliases } from "../aliases.ts";
-import {
-  type Replica,
-  type ReplicaDriver,
-  type ReplicaFacts,
-  type ReplicaReader,
-  type SeedStream,
-  type SyncControl,
-  union,
-} from "../replicas.ts";
+import { type Replica, type ReplicaReader, type SeedStream, type SyncControl, union } from "../replicas.ts";
 import { type ReplicatedGuest, readReplicatedGuest } from "../replicated-guest.ts";
 import { allOf } from "./follow.ts";
 import { findIrreplaceable, saveReplica } from "./last-replica.ts";
 import { identityOf } from "./layout.ts";
 import { readPair, type Side, sideOf } from "./pair.ts";
 import { assertNoOlderNodes, assertThinReady, thinNotes } from "./refusals.ts";
-import { discardSync, planRemoval, renumber } from "./remove.ts";
 import { assertRoom, dataBytes, usedIn } from "./room.ts";
 import { findUnsent, syncOnce, takeFor } from "./run.ts";
 import { receiveSeed } from "./send.ts";
 import { lvOf, readStore, type Store } from "./store.ts";
 import { noVolume } from "./take.ts";
 
-/** Running a job is the same on both kinds of storage. */
-export const thinReplicas: Omit<ReplicaDriver, "sync" | "syncSoon"> = {
-  readReplica,
-  replicaReader,
-  advanceSync,
-  discardSync,
-  settingsSteps,
-  async stopSyncing({ replication }, { source }, job) {
-    if (job) await replication.deleteEntry(source, job);
-  },
-  planRemoval,
-  renumber,
-};
-
-async function readReplica(cluster: Cluster, config: ClusterConfig, id: ReplicaId): Promise<Replica> {
+export async function readReplica(cluster: Cluster, config: ClusterConfig, id: ReplicaId): Promise<Replica> {
   const guest = await readReplicatedGuest(config, id);
   const { guest: setup, source, target } = await readPair(cluster, id);
   const job = findJob(config, id);
@@ -62,7 +39,7 @@ async function readReplica(cluster: Cluster, config: ClusterConfig, id: ReplicaI
   return asReplica(cluster, { guest, setup, source, target, job, lastSync });
 }
 
-function replicaReader(cluster: Cluster, home: PveNode): ReplicaReader {
+export function replicaReader(cluster: Cluster, home: PveNode): ReplicaReader {
   const stores = new Map<string, Promise<readonly [PveNode, Store]>>();
   const side = async (name: string, guest: string) => {
     const read =
@@ -133,6 +110,7 @@ function asReplica(cluster: Cluster, facts: Facts): Replica {
       const needs = names.map((dataset) => ({ dataset, bytes: missingOf(dataset) }));
       assertRoom(to.name, target.store, needs, ({ pools }, name) => pools.get(dirname(name)));
     },
+    settingsSteps: (settings) => (job ? [settingsStep(cluster, from, job, settings)] : []),
     beginSeed: () => beginSeed(cluster, facts, names),
     seedStreams: () => seedStreams(facts, names),
     reverse: () => cluster.replication.reverse(to, { guest: guest.id, target: from.name }, lastSync),
@@ -201,7 +179,7 @@ async function pause(cluster: Cluster, job: ReplicationJob | undefined): Promise
   return !job || cluster.replication.isIdle(cluster.here, job.guest, 30);
 }
 
-async function advanceSync(cluster: Cluster, sync: InitialSync, control: SyncControl) {
+export async function advanceSync(cluster: Cluster, sync: InitialSync, control: SyncControl) {
   const { here, replication } = cluster;
   const job = findJob(await cluster.config(), sync);
   if (job) await control.onJob();
@@ -266,14 +244,13 @@ async function sendRound(cluster: Cluster, sync: InitialSync, control: SyncContr
 }
 
 /** Proxmox's tools do not know these jobs, so asking for the replica again is how the owner enables and runs one. */
-function settingsSteps(cluster: Cluster, { source, job }: ReplicaFacts, settings: JobSettings): Step[] {
-  if (!job) return [];
+function settingsStep(cluster: Cluster, source: PveNode, job: ReplicationJob, settings: JobSettings): Step {
   const { schedule, limitMbit } = settings;
   const changes = [
     schedule && `the schedule "${schedule}"`,
     limitMbit && `a limit of ${formatRate(limitMbit)}`,
   ].filter(Boolean);
-  const step: Step = {
+  return {
     name: `job ${job.id}`,
     title: `${job.isEnabled ? "run" : "enable and run"} job ${job.id}${changes.length > 0 ? `, from now on with ${changes.join(" and ")}` : ""}`,
     usually: "usually 3 s",
@@ -286,5 +263,4 @@ function settingsSteps(cluster: Cluster, { source, job }: ReplicaFacts, settings
         : "it runs once tailmox's other work on the guest has ended";
     },
   };
-  return [step];
 }

@@ -33,6 +33,7 @@ import { assertUnused, type Fork, keepSnapshots, keepVolume, savedOn } from "./s
 import { deleteVersion, lvOf, readStore, type StoredDisk, type StoredVersion, storeOf } from "./store.ts";
 import { areLinked, replicaOn, SNAPSHOT_PREFIX, snapshotsOf, versionsOn } from "./volumes.ts";
 
+/** The guests of other nodes that have to be compared here although nothing protects their volumes, each with its pools. */
 export async function findLeftOver(config: ClusterConfig, node: PveNode): Promise<Map<string, string[]>> {
   const thin = await readThin(node);
   const found = new Map<string, string[]>();

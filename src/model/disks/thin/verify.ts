@@ -2,10 +2,11 @@
 
 import { obstacleOf } from "../../../errors.ts";
 import { concurrently } from "../../../host/run.ts";
+import type { GuestSetup } from "../../../pve/guests/guest.ts";
 import type { PveNode } from "../../../pve/nodes.ts";
 import { tagLv } from "../../../storage/thin/lvm.ts";
 import { digestLv } from "../../../storage/thin/transfer.ts";
-import type { Comparison, VersionDriver } from "../driver.ts";
+import type { Cluster } from "../../cluster.ts";
 import { isDamaged } from "./basis.ts";
 import { DAMAGED_TAG, isAmong, replicaIn, unfinishedIn, versionsIn } from "./layout.ts";
 import { untilStopped } from "./send.ts";
@@ -16,7 +17,16 @@ const MOST_ATTEMPTS = 3;
 /** By then, a sync that has chosen its base has made its copy. */
 const BEGIN_S = 30;
 
-export const verifyReplica: VersionDriver["verify"] = async (cluster, { id, home }, name, mustStop) => {
+/** It is "unknown" if it was stopped, or if the source lacks that sync. */
+type Comparison = "equal" | "different" | "unknown";
+
+/** Reads a replica and its source in full. If they differ, the next sync repairs the replica. */
+export async function verifyReplica(
+  cluster: Cluster,
+  { id, home }: GuestSetup,
+  name: string,
+  mustStop: () => Promise<boolean>,
+): Promise<Comparison> {
   const [source, target] = await Promise.all([cluster.node(home), cluster.node(name)]);
   const comparison = await compare(id, source, target, mustStop);
   if (comparison !== "different") return comparison;
@@ -25,7 +35,7 @@ export const verifyReplica: VersionDriver["verify"] = async (cluster, { id, home
   await cluster.replication.isIdle(source, id, BEGIN_S);
   await markDamaged(target, id);
   return comparison;
-};
+}
 
 async function compare(
   guest: string,

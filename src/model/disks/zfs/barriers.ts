@@ -6,6 +6,7 @@
 import { clock } from "../../../host/clock.ts";
 import type { PveNode } from "../../../pve/nodes.ts";
 import { changeStorage } from "../../../storage/command.ts";
+import { withoutThin } from "../../../storage/volume-names.ts";
 import { writtenSince } from "../../../storage/zfs/compare.ts";
 import type { Dataset, Snapshot } from "../../../storage/zfs/datasets.ts";
 import { BARRIER_PREFIX, isBarrier, isOfJob, isOfRestore, LEFT_PREFIX } from "../../../storage/zfs/names.ts";
@@ -14,7 +15,11 @@ import type { Scope } from "../volume.ts";
 import FLUSH_VOLUMES from "./flush-volumes.sh" with { type: "text" };
 import { readVolumes } from "./volumes.ts";
 
-/** A volume without any snapshot cannot be rolled back, and needs no barrier. */
+/**
+ * Keeps any sync from overwriting what has been written so far. "quick" may miss the last writes. "once" is for a guest
+ * that keeps running, and leaves it at the protection that is there. A volume without any snapshot cannot be rolled back,
+ * and needs no barrier.
+ */
 export async function addBarriers(node: PveNode, scopes: readonly Scope[], how?: "quick" | "once") {
   const exposed = async (read: typeof readVolumes) =>
     [...(await read(node, ...scopes)).values()].filter(({ snapshots }) => snapshots.length > 0);
@@ -79,7 +84,7 @@ export async function holdOrigins(
  *   guest that both have. Those are renamed until the failback.
  */
 export async function hideSnapshots(node: PveNode, names: readonly string[]): Promise<void> {
-  for (const { name, snapshots } of (await node.zfs.selected(names)).values()) {
+  for (const { name, snapshots } of (await node.zfs.selected(withoutThin(names))).values()) {
     const ofJobs = snapshots.filter((one) => isOfJob(one) && !one.isHeld);
     await node.zfs.destroySnapshots(
       name,
@@ -98,7 +103,7 @@ function mayBeOfGuest(snapshot: Snapshot): boolean {
 
 /** Gives the snapshots their names back on the disks that a guest on this node has again. It can be repeated. */
 export async function restoreSnapshotNames(node: PveNode, names: readonly string[]): Promise<void> {
-  for (const { name, snapshots } of (await node.zfs.selected(names)).values()) {
+  for (const { name, snapshots } of (await node.zfs.selected(withoutThin(names))).values()) {
     const taken = new Set(snapshots.map((one) => one.name));
     for (const one of snapshots.toReversed()) {
       const original = one.name.startsWith(LEFT_PREFIX) ? one.name.split(":")[1] : undefined;

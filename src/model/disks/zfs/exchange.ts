@@ -11,6 +11,7 @@
  * Each action is derived from ZFS, so a second call finishes an interrupted one. The replicas follow with their next run.
  */
 
+import { withoutThin } from "../../../storage/volume-names.ts";
 import { dirname } from "node:path/posix";
 import { reasonOf } from "../../../errors.ts";
 import type { StepResult } from "../../../host/step.ts";
@@ -116,8 +117,9 @@ async function exchange(node: PveNode, change: DataSwitch, disk: DiskSwitch) {
 }
 
 /**
- * A job that still looked for its last snapshot would find it on the replica alone, and would then ignore the older ones
- * there (docs/facts/zfs.md#exchanging-a-volume-and-its-clone).
+ * Lets the paused jobs continue from what the replicas share with the new disks. A job that still looked for its last
+ * snapshot would find it on the replica alone, and would then ignore the older ones there
+ * (docs/facts/zfs.md#exchanging-a-volume-and-its-clone).
  */
 export async function rebaseReplicas(cluster: Cluster, change: DataSwitch): Promise<void> {
   const node = await cluster.node(change.node);
@@ -138,6 +140,7 @@ export async function rebaseReplicas(cluster: Cluster, change: DataSwitch): Prom
   }
 }
 
+/** Reserves the space of thick volumes again. It only warns, so that a full pool keeps no guest off. */
 export async function reserveSpace(node: PveNode, { disks }: DataSwitch): Promise<StepResult[]> {
   const warnings: StepResult[] = [];
   for (const { volume } of disks.filter(({ isThick }) => isThick)) {
@@ -157,7 +160,7 @@ export async function updateReplica(
   job: { id: string; target: string },
 ) {
   const [node, target] = await Promise.all([cluster.node(change.node), cluster.node(job.target)]);
-  const scope = { ...change, pools: change.disks.map(({ volume }) => dirname(volume)) };
+  const scope = { ...change, pools: withoutThin(change.disks.map(({ volume }) => dirname(volume))) };
   const [tree, replicas] = await Promise.all([
     readTree(node, scope.pools, [change.guest]),
     readVolumes(target, scope),

@@ -87,7 +87,7 @@ export async function rebuildReplicas(failed: PveNode, volumes: readonly SetAsid
   }
 }
 
-/** The volumes that wait for step 2. */
+/** The volumes that wait for step 2, at which `saveChanges` has thrown because the failed node has no space at all. */
 export async function readWaiting(failed: PveNode, home: PveNode, record: SavedScope) {
   const all = await readSetAside(failed, record, await readVolumes(home, record));
   return all.flatMap((one): WaitingChanges[] => {

@@ -1,6 +1,5 @@
 /** Translates datasets and snapshots into the terms of ../driver.ts. */
 
-import { reasonOf } from "../../../errors.ts";
 import type { Reader } from "../../../host/host.ts";
 import { otherPoolsOf } from "../../../pve/guests/storage.ts";
 import { storageFailure } from "../../../storage/command.ts";
@@ -10,31 +9,21 @@ import type { Datasets, Snapshot } from "../../../storage/zfs/datasets.ts";
 import { isInUse, readSnapshotUses } from "../../../storage/zfs/dependents.ts";
 import { ORIGIN_PREFIX, pointName, runTime } from "../../../storage/zfs/names.ts";
 import { parseSpace, SPACE_PROBE } from "../../../storage/zfs/probes.ts";
-import type { DiskSnapshot, ListedVolume, UsedSnapshot, VersionDriver } from "../driver.ts";
+import type { DiskSnapshot, Driver, ListedVolume, UsedSnapshot } from "../driver.ts";
+import { readNodes } from "../driver.ts";
 import { volumeOf } from "../names.ts";
 import { forkOf, HEADER_BYTES, isTwin, readTree } from "./lineage.ts";
 import { assertPossible, replacement } from "./plan-exchange.ts";
 import { asVolume } from "./volumes.ts";
 
-export const listVolumesOf: VersionDriver["list"] = async (cluster, names, guests) => {
+export const listVolumesOf: Driver["list"] = async (cluster, names, guests) => {
   const config = await cluster.config();
-  const unknown = new Map<string, string>();
-  const found = names.map(async (name) => {
-    try {
-      if (config.members.size > 1 && !(await cluster.isOnline(name))) throw new Error("it is offline");
-      const node = await cluster.node(name);
-      const tree = await readTree(node, otherPoolsOf(config, []), guests);
-      return { name, tree, volumes: volumesIn(tree) };
-    } catch (error) {
-      unknown.set(name, reasonOf(error));
-      return [];
-    }
-  });
-  const answers = (await Promise.all(found)).flat();
-  const trees = new Map(answers.map(({ name, tree }) => [name, tree]));
+  const { found: trees, unknown } = await readNodes(cluster, config, names, (node) =>
+    readTree(node, otherPoolsOf(config, []), guests),
+  );
   return {
     nodes: new Map(
-      answers.map(({ name, volumes }) => [name, new Map(volumes.map((one) => [one.name, one]))]),
+      [...trees].map(([name, tree]) => [name, new Map(volumesIn(tree).map((one) => [one.name, one]))]),
     ),
     unknown,
     replacement: (...args) => replacement(trees, ...args),

@@ -9,22 +9,21 @@ import { configPath } from "../../../pve/guests/guest.ts";
 import type { PveNode } from "../../../pve/nodes.ts";
 import type { ReplicationJob } from "../../../pve/replication/jobs.ts";
 import { jobsOf } from "../../../pve/replication/jobs.ts";
-import { parseVolume, poolOf } from "../../../storage/volume-names.ts";
+import { parseVolume, poolOf, withoutThin } from "../../../storage/volume-names.ts";
 import { isInUse, readSnapshotUses } from "../../../storage/zfs/dependents.ts";
 import { jobPrefix, ORIGIN_PREFIX, originSnapshot, pointSnapshot } from "../../../storage/zfs/names.ts";
 import type { Cluster } from "../../cluster.ts";
 import { isLow } from "../../storages/space.ts";
-import type { DiskSnapshot, PointDriver, UsedSnapshot } from "../driver.ts";
+import type { DiskSnapshot, Driver, UsedSnapshot } from "../driver.ts";
 import { pointOf } from "../driver.ts";
 import { replicatedVolumes } from "../names.ts";
 import { isTwin } from "./lineage.ts";
 import { readPools, readSnapshots } from "./list.ts";
 import { isAwaitedTwin } from "./twins.ts";
 
-export const zfsPoints: PointDriver = {
-  areIndependent: () => false,
+export const zfsPoints: Pick<Driver, "snapshots" | "takePoint" | "deleteSnapshot" | "neededSnapshots"> = {
   snapshots: readSnapshots,
-  async take({ here, replication }, guest, volumes, point) {
+  async takePoint({ here, replication }, guest, volumes, point) {
     const name = pointSnapshot(point);
     let partial: string[] = [];
     try {
@@ -44,17 +43,15 @@ export const zfsPoints: PointDriver = {
         await routinely("the restore point is incomplete", () => here.zfs.destroySnapshots(dataset, [name]));
     }
   },
-  async delete(cluster, { id, home }, { volume, kind, name }) {
+  async deleteSnapshot(cluster, { id, home }, { volume, kind, name }) {
     const snapshot = `${volume}@${kind === "point" ? pointSnapshot(name) : name}`;
     return cluster.replication.whileIdle(await cluster.node(home), id, "destroy", [snapshot]);
   },
-  async needed(cluster, guest, all, count) {
+  async neededSnapshots(cluster, guest, all, count) {
     const jobs = jobsOf(await cluster.config(), guest.id);
     const bases = await Promise.all(jobs.map((job) => neededBy(cluster, guest, all, job, count)));
     return [...bases.flat(), ...all.filter((one) => isTwin(one) && isAwaitedTwin(guest, one))];
   },
-  obstructs,
-  clear,
 };
 
 /** The snapshots that a replica depends on. */
@@ -96,23 +93,27 @@ async function hasLowPool(node: Reader, datasets: readonly string[]): Promise<bo
   return datasets.flatMap((one) => spaces.get(dirname(one)) ?? []).some((one) => isLow(one));
 }
 
-/** It is also true if only origins are left of the snapshot, as after an interrupted repair. */
-async function obstructs(node: PveNode, datasets: readonly string[], name: string): Promise<boolean> {
+/**
+ * Whether tailmox is the reason why Proxmox has failed to delete one of its own snapshots. It is also true if only origins
+ * are left of the snapshot, as after an interrupted repair.
+ */
+export async function obstructs(node: PveNode, volumes: readonly string[], name: string): Promise<boolean> {
+  const datasets = withoutThin(volumes);
   const all = await readSnapshotUses(node, datasets);
   const left = all.filter((one) => one.name === name);
   if (left.length === 0) return all.some((one) => one.name.startsWith(ORIGIN_PREFIX));
   // These are saved data, mounted restore points, and the disks of `tailmox restore --as`, as in give-way.pl.
   if (left.some(({ clones }) => clones.some(parseVolume))) return true;
-  const volumes = [...(await node.zfs.selected(datasets)).values()];
-  return volumes.some(({ snapshots }) => snapshots.some((one) => one.name === name && one.isHeld));
+  const found = [...(await node.zfs.selected(datasets)).values()];
+  return found.some(({ snapshots }) => snapshots.some((one) => one.name === name && one.isHeld));
 }
 
 /**
- * What has a clone or a hold disappears together with that, and gets a name that Proxmox does not use meanwhile. Those
- * disks come last, because they are how `obstructs` recognises an interrupted repair.
+ * Takes such a snapshot off the volumes. What has a clone or a hold disappears together with that, and gets a name that
+ * Proxmox does not use meanwhile. Those disks come last, because they are how `obstructs` recognises an interrupted repair.
  */
-async function clear(node: PveNode, datasets: readonly string[], name: string): Promise<void> {
-  const left = (await readSnapshotUses(node, datasets)).filter((one) => one.name === name);
+export async function clearSnapshot(node: PveNode, volumes: readonly string[], name: string): Promise<void> {
+  const left = (await readSnapshotUses(node, withoutThin(volumes))).filter((one) => one.name === name);
   for (const one of left.sort((a, b) => Number(isInUse(a)) - Number(isInUse(b)))) {
     await node.zfs.destroySnapshots(one.dataset, [name]);
     if (isInUse(one))

@@ -1,7 +1,9 @@
+/** On ZFS, tailmox sends the initial sync, because Proxmox's first run cannot resume. Proxmox's job does the rest. */
+
 import { obstacleOf, throwAll } from "../../../errors.ts";
 import type { Step } from "../../../host/step.ts";
-import type { PveNode } from "../../../pve/nodes.ts";
-import type { ReplicationJob } from "../../../pve/replication/jobs.ts";
+import type { ClusterConfig, PveNode } from "../../../pve/nodes.ts";
+import type { ReplicaId } from "../../../pve/replication/jobs.ts";
 import { type JobSettings, updateArgs } from "../../../pve/replication/replication.ts";
 import { guestOfDisk, poolOf } from "../../../storage/volume-names.ts";
 import { commonSnapshot, type Stream, unsentBytes } from "../../../storage/zfs/compare.ts";
@@ -10,14 +12,12 @@ import { parseJobSnapshot } from "../../../storage/zfs/names.ts";
 import type { Cluster } from "../../cluster.ts";
 import {
   type Replica,
-  type ReplicaDriver,
   type ReplicaFacts,
   type ReplicaReader,
   type SeedStream,
   UNDO_SYNC,
 } from "../replicas.ts";
 import { abortReceive } from "./send.ts";
-import { advanceSync } from "./sync/advance.ts";
 import { readZfsReplica, withDisks, type ZfsReplica } from "./sync/facts.ts";
 import {
   assertNoLeftovers,
@@ -25,22 +25,11 @@ import {
   assertStaysEncrypted,
   missingTemplates,
 } from "./sync/refusals.ts";
-import { discardSync, planReplicaRemoval, stopSyncing } from "./sync/remove.ts";
 import { ownSnapshots, pauseJob, streamsOf, takeSnapshot } from "./sync/snapshots.ts";
 
-/** On ZFS, tailmox sends the initial sync, because Proxmox's first run cannot resume. Proxmox's job does the rest. */
-export const zfsReplicas: ReplicaDriver = {
-  readReplica: async (cluster, config, id) => asReplica(cluster, await readZfsReplica(cluster, config, id)),
-  replicaReader,
-  advanceSync,
-  discardSync,
-  sync: ({ replication }, source, job) => replication.run(source, job),
-  syncSoon,
-  settingsSteps,
-  stopSyncing,
-  planRemoval: planReplicaRemoval,
-  renumber,
-};
+export async function readReplica(cluster: Cluster, config: ClusterConfig, id: ReplicaId): Promise<Replica> {
+  return asReplica(cluster, await readZfsReplica(cluster, config, id));
+}
 
 function asReplica(cluster: Cluster, facts: ZfsReplica): Replica {
   const { guest, source, target, disks, onSource, onTarget, lastSync } = facts;
@@ -61,6 +50,7 @@ function asReplica(cluster: Cluster, facts: ZfsReplica): Replica {
         await obstacleOf(() => assertStaysEncrypted(facts)),
       ]);
     },
+    settingsSteps: (settings) => settingsSteps(cluster, facts, settings),
     async beginSeed() {
       await pauseJob(cluster, facts);
       for (const disk of disks) if (ownSnapshots(facts, disk).length === 0) await takeSnapshot(facts, disk);
@@ -85,7 +75,7 @@ function asSeed({ source, target }: ZfsReplica, stream: Stream): SeedStream {
   };
 }
 
-function replicaReader(cluster: Cluster, source: PveNode, volumes: readonly string[]): ReplicaReader {
+export function replicaReader(cluster: Cluster, source: PveNode, volumes: readonly string[]): ReplicaReader {
   // The parent of each name is listed too, which brings the size of the whole pool.
   const names = [...new Set([...volumes, ...volumes.map((name) => `${poolOf(name)}/-`)])];
   const list = async (target: PveNode) => ({ target, onTarget: await target.zfs.datasets(names) });
@@ -98,15 +88,6 @@ function replicaReader(cluster: Cluster, source: PveNode, volumes: readonly stri
     const [onSource, other] = await Promise.all([own, listing]);
     return asReplica(cluster, withDisks({ guest, source, onSource, ...other, job: undefined, lastSync: 0 }));
   };
-}
-
-async function syncSoon(cluster: Cluster, job: ReplicationJob, when?: "if it has failed"): Promise<void> {
-  const { replication } = cluster;
-  if (!job.isEnabled || job.source === undefined) return;
-  const source = await cluster.node(job.source);
-  if (when && !(await replication.isIdle(source, job.guest, 10))) return;
-  if (when && !(await replication.state(source, job))?.fail_count) return;
-  await replication.scheduleNow(source, job.id);
 }
 
 function settingsSteps(cluster: Cluster, { source, job }: ReplicaFacts, settings: JobSettings): Step[] {
@@ -124,7 +105,7 @@ function settingsSteps(cluster: Cluster, { source, job }: ReplicaFacts, settings
  * A replica is this guest's only if it shares a snapshot with its disk. The snapshots are renamed too, because a job
  * deletes only those with its own ID (docs/facts/zfs.md#what-proxmox-can-build-on).
  */
-async function renumber(home: PveNode, nodes: readonly PveNode[], old: string, renamed: string) {
+export async function renumber(home: PveNode, nodes: readonly PveNode[], old: string, renamed: string) {
   const [from = "", to = ""] = [old, renamed].map(guestOfDisk);
   const own = (await home.zfs.selected([renamed])).get(renamed);
   for (const { zfs } of [...nodes, home]) {

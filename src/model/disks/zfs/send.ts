@@ -3,13 +3,16 @@
 import { UserError } from "../../../errors.ts";
 import { longTime, size } from "../../../format.ts";
 import { clock } from "../../../host/clock.ts";
+import type { Host } from "../../../host/host.ts";
 import type { PveNode } from "../../../pve/nodes.ts";
 import { paced, type Transfers } from "../../../storage/pipe.ts";
 import { unlessOutOfSpace } from "../../../storage/pool.ts";
-import { poolOf } from "../../../storage/volume-names.ts";
+import { poolOf, withoutThin } from "../../../storage/volume-names.ts";
 import type { Stream } from "../../../storage/zfs/compare.ts";
 import type { Dataset } from "../../../storage/zfs/datasets.ts";
 import type { Zfs } from "../../../storage/zfs/zfs.ts";
+import { openZfs } from "../../../storage/zfs/zfs.ts";
+import type { Cluster } from "../../cluster.ts";
 import { findShortage, freeUpAdvice } from "../../storages/space.ts";
 
 interface Transfer {
@@ -132,4 +135,15 @@ export async function sendIfItFits(transfer: SavedTransfer): Promise<string | un
 export async function abortReceive(zfs: Zfs, name: string): Promise<void> {
   await zfs.endReceiver(name);
   await zfs.discardPartial((await zfs.selected([name])).get(name));
+}
+
+/** Ends the syncs of these guests that are arriving on a node, and discards the unfinished ones of `volumes`. */
+export async function endTransfers(
+  { replication }: Cluster,
+  node: Host,
+  guests: readonly string[],
+  volumes: readonly string[] = [],
+): Promise<void> {
+  await replication.endImports(node, guests);
+  for (const name of withoutThin(volumes)) await abortReceive(openZfs(node), name);
 }

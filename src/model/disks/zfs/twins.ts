@@ -15,7 +15,7 @@ import { type GuestConfig, snapshotNames } from "../../../pve/guests/config.ts";
 import { type GuestSetup, readSetup } from "../../../pve/guests/guest.ts";
 import type { PveNode } from "../../../pve/nodes.ts";
 import { jobsOf } from "../../../pve/replication/jobs.ts";
-import { byKind } from "../../../storage/volume-names.ts";
+import { withoutThin } from "../../../storage/volume-names.ts";
 import type { Dataset, Datasets } from "../../../storage/zfs/datasets.ts";
 import { readSnapshotUses } from "../../../storage/zfs/dependents.ts";
 import { jobPrefix, ORIGIN_PREFIX, TWIN_PREFIX } from "../../../storage/zfs/names.ts";
@@ -82,7 +82,7 @@ export async function swapTwins(cluster: Cluster, id: string): Promise<void> {
   const guest = await readSetup(config, id);
   const home = await cluster.node(guest.home);
   const read = async () =>
-    readyTwins(cluster, guest, await readSnapshots(home, byKind(ownVolumes(config, guest)).zfs));
+    readyTwins(cluster, guest, await readSnapshots(home, withoutThin(ownVolumes(config, guest))));
   // The snapshot of a run that is still under way proves nothing.
   if ((await read()).length === 0 || !(await cluster.replication.isIdle(home, id, 30))) return;
   for (const { volume: dataset, guid } of await read()) {

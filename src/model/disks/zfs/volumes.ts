@@ -1,28 +1,13 @@
 import { basename, dirname } from "node:path/posix";
 import { UserError } from "../../../errors.ts";
 import type { PveNode } from "../../../pve/nodes.ts";
-import { byKind, guestOfDisk, SAVED_PREFIX } from "../../../storage/volume-names.ts";
+import { guestOfDisk, SAVED_PREFIX, withoutThin } from "../../../storage/volume-names.ts";
 import { hasChangedData } from "../../../storage/zfs/changed.ts";
 import { commonSnapshot, isUnchangedReplica, writtenSince } from "../../../storage/zfs/compare.ts";
-import { type Dataset, readSelected, type Snapshot } from "../../../storage/zfs/datasets.ts";
+import type { Dataset, Snapshot } from "../../../storage/zfs/datasets.ts";
 import { isBarrier, isOfJob, lastSyncMs, parseJobSnapshot, runTime } from "../../../storage/zfs/names.ts";
 import { nameOf, type SavedDisk } from "../../records/failovers.ts";
-import type { ComparableVolume, SavedScope, Scope, Volume, VolumeReader } from "../volume.ts";
-
-export const zfsVolumes: VolumeReader = {
-  names: (node, pools) => node.zfs.names(pools),
-  async read(node, names) {
-    return new Map([...(await readSelected(node, names))].map(([name, one]) => [name, asVolume(one)]));
-  },
-  volumesOf: readVolumes,
-  listSaved,
-  // A replica on ZFS is the disk itself.
-  promote: async () => undefined,
-  listingOnce() {
-    const created = new Set<string>();
-    return (node) => withOneListing(node, created);
-  },
-};
+import type { ComparableVolume, SavedScope, Scope, Volume } from "../volume.ts";
 
 export function readVolumes(node: PveNode, ...scopes: readonly Scope[]) {
   const guests = new Set(scopes.map(({ guest }) => guest));
@@ -34,11 +19,11 @@ export function readSaved(node: PveNode, record: SavedScope) {
 }
 
 async function readNamed(node: PveNode, scopes: readonly Scope[], isWanted: (name: string) => boolean) {
-  // A guest that has come from LVM-thin may have saved data there.
-  const pools = byKind(scopes.flatMap((one) => one.pools ?? [])).zfs;
+  // A scope may also name pools on LVM-thin.
+  const pools = withoutThin(scopes.flatMap((one) => one.pools ?? []));
   const listed = await node.zfs.names([
     ...pools,
-    ...byKind(scopes.flatMap((one) => one.otherPools ?? [])).zfs,
+    ...withoutThin(scopes.flatMap((one) => one.otherPools ?? [])),
   ]);
   const names = listed.filter(isWanted);
   const found = await node.zfs.selected(names);
@@ -119,7 +104,7 @@ export async function hasChangedFiles(
   return node.zfs.hasChangedFiles(`${volume.name}@${base.name}`, `${volume.name}@${last.name}`);
 }
 
-async function listSaved(nodes: readonly PveNode[], failover: SavedScope): Promise<SavedDisk[]> {
+export async function listSaved(nodes: readonly PveNode[], failover: SavedScope): Promise<SavedDisk[]> {
   const found = nodes.map(async (node) => {
     const [saved, volumes] = await Promise.all([readSaved(node, failover), readVolumes(node, failover)]);
     return [...saved.values()].map(({ name, used, origin = "" }) => {
@@ -130,6 +115,12 @@ async function listSaved(nodes: readonly PveNode[], failover: SavedScope): Promi
     });
   });
   return (await Promise.all(found)).flat();
+}
+
+/** Returns a wrapper for nodes, with which each of them lists a pool's names only once. */
+export function listingOnce(): (node: PveNode) => PveNode {
+  const created = new Set<string>();
+  return (node) => withOneListing(node, created);
 }
 
 /** `created` has the names that this round has given to datasets. A name too many is harmless, on any node. */

@@ -3,7 +3,7 @@
 import { describe, expect, test } from "bun:test";
 import { basename, dirname } from "node:path/posix";
 import type { Cluster } from "../../../../src/model/cluster.ts";
-import type { DiskDriver } from "../../../../src/model/disks/disks.ts";
+import { driver } from "../../../../src/model/disks/disks.ts";
 import { type Copy, pointOf } from "../../../../src/model/disks/driver.ts";
 import { savedName, volumeOf } from "../../../../src/model/disks/names.ts";
 import type { Failover } from "../../../../src/model/records/failovers.ts";
@@ -13,7 +13,6 @@ import { Transfers } from "../../../../src/storage/pipe.ts";
 import { type Simulator, simulate } from "../../../sim/simulator.ts";
 
 interface Subject {
-  readonly driver: DiskDriver;
   readonly storage?: "thin";
   /** Adds the stopped guest 100 to pve1, with two disks on the driver's storage and a replica on pve2. */
   addGuest(sim: Simulator, kind: "vm" | "ct"): Promise<unknown>;
@@ -25,16 +24,16 @@ interface Subject {
 const POINT = "auto-20260105-1200";
 
 /** Both disks have "then" in a point that pve2 has too, and "now" at present. */
-async function prepare({ driver, write, read }: Subject, sim: Simulator, cluster: Cluster) {
+async function prepare({ write, read }: Subject, sim: Simulator, cluster: Cluster) {
   const setup = await readSetup(await cluster.config(), "100");
   const guest = { ...setup, text: (await cluster.here.text(configPath(setup, "pve1"))) ?? "" };
   const volumes = guest.disks.flatMap(({ dataset }) => dataset ?? []);
   for (const volume of volumes) write(sim, volume, "then");
-  expect(await driver.points.take(cluster, guest, volumes, POINT)).toBe("taken");
+  expect(await driver.takePoint(cluster, guest, volumes, POINT)).toBe("taken");
   const job = (await cluster.replication.jobs("100"))[0]?.id ?? "";
   await driver.sync(cluster, cluster.here, job);
   for (const volume of volumes) write(sim, volume, "now");
-  const snapshots = async (node = "pve1") => driver.points.snapshots(await cluster.node(node), volumes);
+  const snapshots = async (node = "pve1") => driver.snapshots(await cluster.node(node), volumes);
   const copies = (await snapshots())
     .filter(pointOf)
     .map((snapshot) => ({ node: "pve1", volume: snapshot.volume, snapshot }));
@@ -50,7 +49,6 @@ async function twice(change: () => Promise<unknown>): Promise<void> {
 }
 
 export function describeDriver(title: string, subject: Subject): void {
-  const { driver } = subject;
   describe.each(["vm", "ct"] as const)(`${title}, for a %s`, (kind) => {
     const it = (claim: string, check: (given: Awaited<ReturnType<typeof prepare>>) => Promise<void>) =>
       test(claim, () =>
@@ -69,7 +67,7 @@ export function describeDriver(title: string, subject: Subject): void {
       expect(new Set(await snapshots("pve2"))).toEqual(new Set(own));
       const syncs = own.filter((one) => one.kind === "sync");
       expect(syncs).toMatchObject([{}, { name: syncs[0]?.name, timeMs: syncs[0]?.timeMs }]);
-      expect(await driver.points.needed(cluster, guest, own)).toEqual(syncs);
+      expect(await driver.neededSnapshots(cluster, guest, own)).toEqual(syncs);
     });
 
     it("a node that does not answer is unknown, and not empty", async ({ sim, list }) => {
@@ -90,7 +88,7 @@ export function describeDriver(title: string, subject: Subject): void {
       snapshots,
     }) => {
       const before = await snapshots();
-      expect(await driver.points.take(cluster, { ...guest, text: "" }, volumes, "auto-20260106-1200")).toBe(
+      expect(await driver.takePoint(cluster, { ...guest, text: "" }, volumes, "auto-20260106-1200")).toBe(
         "changed",
       );
       expect(await snapshots()).toEqual(before);
@@ -149,7 +147,7 @@ export function describeDriver(title: string, subject: Subject): void {
 
     it("nothing is cloned in place of a deleted point", async ({ cluster, guest, copies }) => {
       for (const copy of copies) {
-        expect(await driver.points.delete(cluster, guest, copy.snapshot)).toBeTrue();
+        expect(await driver.deleteSnapshot(cluster, guest, copy.snapshot)).toBeTrue();
         expect(await driver.clone(cluster.here, copy, copy.volume.replace("-100-", "-200-"))).toBeFalse();
       }
     });
@@ -215,10 +213,10 @@ export function describeDriver(title: string, subject: Subject): void {
           jobs: [],
         };
         await found.assertPossible(change, guest, ["pve2"]);
-        await twice(() => driver.live.gather(cluster, change, undefined, () => undefined));
-        await twice(() => driver.live.exchange(cluster, change, guest));
-        await twice(() => driver.live.rebase(cluster, change));
-        for (const job of await cluster.replication.jobs("100")) await driver.live.send(cluster, change, job);
+        await twice(() => driver.gather(cluster, change, undefined, () => undefined));
+        await twice(() => driver.exchange(cluster, change, guest));
+        await twice(() => driver.rebase(cluster, change));
+        for (const job of await cluster.replication.jobs("100")) await driver.send(cluster, change, job);
         const aside = volumes.map((volume) => savedName(change, volume));
         expect([...contents(volumes), ...contents(volumes, "pve2")]).toEqual([live, live, live, live]);
         expect(contents(aside)).toEqual([saved, saved]);

@@ -1,5 +1,4 @@
 import { basename } from "node:path/posix";
-import { driver } from "../../../../src/model/disks/disks.ts";
 import type { Simulator } from "../../../sim/simulator.ts";
 import { lvOn, lvsOn } from "../../../sim/thin-pools.ts";
 import { describeDriver } from "./contract.ts";
@@ -14,7 +13,6 @@ function pathOf(sim: Simulator, node: string, volume: string): string | undefine
 }
 
 describeDriver("the LVM-thin driver", {
-  driver,
   storage: "thin",
   async addGuest(sim, kind) {
     await sim.addGuest("100", { kind, replicas: ["pve2"], disks: ["local-lvm", "local-lvm"] });

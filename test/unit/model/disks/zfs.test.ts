@@ -1,9 +1,7 @@
-import { driver } from "../../../../src/model/disks/disks.ts";
 import { volumeOn } from "../../../sim/programs/zfs.ts";
 import { describeDriver } from "./contract.ts";
 
 describeDriver("the ZFS driver", {
-  driver,
   async addGuest(sim, kind) {
     await sim.addGuest("100", { kind, replicas: ["pve2"], disks: ["local-zfs", "local-zfs"] });
     sim.node("pve1").running.delete("100");

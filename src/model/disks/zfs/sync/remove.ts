@@ -7,7 +7,7 @@ import { readSetup } from "../../../../pve/guests/guest.ts";
 import { datasetsIn, otherPoolsOf } from "../../../../pve/guests/storage.ts";
 import type { ClusterConfig, PveNode } from "../../../../pve/nodes.ts";
 import { findJob, jobsOf, type ReplicaId, type ReplicationJob } from "../../../../pve/replication/jobs.ts";
-import { isSaved } from "../../../../storage/volume-names.ts";
+import { isSaved, withoutThin } from "../../../../storage/volume-names.ts";
 import { commonSnapshot, isUnchangedReplica } from "../../../../storage/zfs/compare.ts";
 import type { Dataset, Datasets, Snapshot } from "../../../../storage/zfs/datasets.ts";
 import { initialSyncPrefix, jobPrefix, parseJobSnapshot } from "../../../../storage/zfs/names.ts";
@@ -18,11 +18,12 @@ import { clonesOf } from "../lineage.ts";
 import { isHeldBarrier, readVolumes } from "../volumes.ts";
 import { dropSnapshots, releaseSyncHolds, renameToBase } from "./snapshots.ts";
 
+/** Deletes a job of either kind, and waits for a run that is under way. The replica stays. */
 export async function stopSyncing(cluster: Cluster, removal: Removal, job: ReplicationJob | undefined) {
   const { source, target, datasets, keep } = removal;
   if (job) await cluster.replication.deleteEntry(source, job);
   if (!keep) return;
-  for (const volume of (await source.zfs.selected(datasets)).values())
+  for (const volume of (await source.zfs.selected(withoutThin(datasets))).values())
     await releaseSyncHolds(source, volume, target);
 }
 

@@ -2,37 +2,43 @@ import { dirname } from "node:path/posix";
 import type { Reader } from "../../../host/host.ts";
 import type { PoolSpace } from "../../../storage/pool.ts";
 import { parseVolume } from "../../../storage/volume-names.ts";
-import type { VersionDriver } from "../driver.ts";
-import { cloneVolume, createVolume, deleteVolumes, mountVolume, renameVolume } from "./clones.ts";
+import type { Driver } from "../driver.ts";
+import { cloneVolume, deleteVolumes, mountVolume, renameVolume } from "./clones.ts";
 import { exchangeVolumes } from "./exchange.ts";
+import { thinFootprint } from "./footprint.ts";
 import { gatherVolumes } from "./gather.ts";
 import { listThinVolumes } from "./inventory.ts";
 import { thinPoints } from "./points.ts";
 import { readThin } from "./pools.ts";
-import { verifyReplica } from "./verify.ts";
+import { thinVolumes } from "./reader.ts";
+import { discardSync, planRemoval, renumber } from "./remove.ts";
+import { advanceSync, readReplica, replicaReader } from "./replicas.ts";
+import { compare, isReplaced, saveChanges, setAside, turnIntoReplica } from "./unreplicated.ts";
 import { volumesIn } from "./volumes.ts";
 
-/** The missing members deal with snapshots that depend on each other, and with reservations. LVM-thin has neither. */
-interface ThinVersions extends Omit<VersionDriver, "points" | "live"> {
-  readonly points: typeof thinPoints;
-  readonly live: Pick<VersionDriver["live"], "gather" | "exchange" | "send">;
-}
-
-export const thinVersions: ThinVersions = {
+export const thinDriver: Driver = {
+  ...thinVolumes,
   list: listThinVolumes,
   space: readSpace,
+  footprint: thinFootprint,
   clone: cloneVolume,
-  create: createVolume,
   rename: renameVolume,
   mount: mountVolume,
   delete: deleteVolumes,
-  verify: verifyReplica,
-  points: thinPoints,
-  live: {
-    gather: gatherVolumes,
-    exchange: exchangeVolumes,
-    send: async (cluster, { node }, job) => cluster.replication.run(await cluster.node(node), job.id),
-  },
+  gather: gatherVolumes,
+  exchange: exchangeVolumes,
+  ...thinPoints,
+  readReplica,
+  replicaReader,
+  advanceSync,
+  discardSync,
+  planRemoval,
+  renumber,
+  compare,
+  hasReplacedDisk: isReplaced,
+  saveChanges,
+  turnIntoReplica,
+  setAside,
 };
 
 /** A pool is as full as its data or its metadata, and one whose use is unknown has no space. */

@@ -1,0 +1,81 @@
+import { readSelected } from "../../../storage/zfs/datasets.ts";
+import { isBarrier } from "../../../storage/zfs/names.ts";
+import type { Driver } from "../driver.ts";
+import { savedName } from "../names.ts";
+import { addBarriers, deleteBarriers, hideSnapshots, holdOrigins, restoreSnapshotNames } from "./barriers.ts";
+import { cloneDataset, deleteDatasets, mountDataset, renameDataset } from "./clones.ts";
+import { compareVolumes, hasReplacedDisk } from "./compare.ts";
+import { exchangeDisks, reserveSpace } from "./exchange.ts";
+import { footprint } from "./footprint.ts";
+import { gatherSaved } from "./gather.ts";
+import { readWaiting, renameVolume } from "./in-place.ts";
+import { listVolumesOf, readPools } from "./list.ts";
+import { clearSnapshot, obstructs, zfsPoints } from "./points.ts";
+import { readReplica, renumber, replicaReader } from "./replicas.ts";
+import { saveChanges, turnIntoReplica } from "./save.ts";
+import { endTransfers } from "./send.ts";
+import { advanceSync } from "./sync/advance.ts";
+import { discardSync, planReplicaRemoval, stopSyncing } from "./sync/remove.ts";
+import { readyTwins, swapTwins } from "./twins.ts";
+import { asVolume, listingOnce, listSaved, readSaved, readVolumes } from "./volumes.ts";
+
+export const zfsDriver: Driver = {
+  names: (node, pools) => node.zfs.names(pools),
+  async read(node, names) {
+    return new Map([...(await readSelected(node, names))].map(([name, one]) => [name, asVolume(one)]));
+  },
+  volumesOf: readVolumes,
+  listSaved,
+  list: listVolumesOf,
+  space: readPools,
+  footprint,
+  clone: cloneDataset,
+  rename: renameDataset,
+  mount: mountDataset,
+  delete: deleteDatasets,
+  gather: gatherSaved,
+  exchange: exchangeDisks,
+  ...zfsPoints,
+  readReplica,
+  replicaReader,
+  advanceSync,
+  discardSync,
+  planRemoval: planReplicaRemoval,
+  renumber,
+  compare: compareVolumes,
+  hasReplacedDisk,
+  saveChanges,
+  turnIntoReplica,
+  async setAside(node, record, volumes) {
+    for (const name of volumes) await renameVolume(node, name, savedName(record, name));
+    // No job can touch them under these names.
+    for (const { name, snapshots } of (await readSaved(node, record)).values()) {
+      const barriers = snapshots.filter(isBarrier);
+      const empty = barriers.filter(({ written }) => written === 0).map((one) => one.name);
+      await node.zfs.destroySnapshots(name, empty);
+      await node.zfs.releaseHeld(name, barriers);
+    }
+  },
+};
+
+/** Each of these passes over the volumes on other storages, so a feature calls it for any guest. */
+export const onlyOnZfs = {
+  // Proxmox's job overwrites and deletes volumes.
+  protect: addBarriers,
+  release: deleteBarriers,
+  keepBases: holdOrigins,
+  leave: hideSnapshots,
+  reattach: restoreSnapshotNames,
+  endTransfers,
+  stopSyncing,
+  // Snapshots and clones depend on each other.
+  obstructs,
+  clearSnapshot,
+  /** Whether `tidy` has work, which has had to wait for all replicas. */
+  isUntidy: async (...args: Parameters<typeof readyTwins>) => (await readyTwins(...args)).length > 0,
+  tidy: swapTwins,
+  // Saving data needs space, a volume can reserve it, and listing a pool is slow.
+  readWaiting,
+  reserve: reserveSpace,
+  listingOnce,
+};
