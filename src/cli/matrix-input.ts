@@ -9,7 +9,7 @@ import { fullMesh, type Mesh, without } from "../links/forecast/mesh.ts";
 import { type MeasuredMesh, measureMesh } from "../links/latency/measure-mesh.ts";
 import { readRoster } from "../links/latency/roster.ts";
 import { openCluster } from "../model/cluster.ts";
-import { resolveNode } from "../pve/names.ts";
+import { resolveNode } from "../model/names.ts";
 import type { Flags, Given } from "./command.ts";
 import { openReadOnlyHost, type ReadOnlyFlags } from "./run.ts";
 import { makeScreen } from "./screen.ts";

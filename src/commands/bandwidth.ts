@@ -18,8 +18,8 @@ import { applyShaping, undoShaping } from "../links/bandwidth/plan.ts";
 import { enterRates, measureRates } from "../links/bandwidth/rates.ts";
 import { appliedLines, undoneLines } from "../links/bandwidth/switch.ts";
 import type { Cluster } from "../model/cluster.ts";
+import { resolveNode } from "../model/names.ts";
 import { formatRate, rateFlag } from "../model/uplinks.ts";
-import { resolveNode } from "../pve/names.ts";
 
 const showCommand = defineCommand({
   name: "show",

@@ -9,7 +9,7 @@ import { ERROR_CODES } from "../errors.ts";
 import { checkPeers } from "../links/check/check.ts";
 import type { CheckReport } from "../links/check/report.ts";
 import { parsePasswords } from "../links/discovery/passwords.ts";
-import { resolvePeer } from "../pve/names.ts";
+import { resolvePeer } from "../model/names.ts";
 import { VERSION } from "../version.ts";
 
 /**

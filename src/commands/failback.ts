@@ -8,6 +8,7 @@ import { formatGuests, wrap } from "../format.ts";
 import { type FailbackResult, failBack } from "../guests/failback/failback.ts";
 import type { Selection } from "../guests/failback/find.ts";
 import type { Cluster } from "../model/cluster.ts";
+import { resolveGuests, resolveNode } from "../model/names.ts";
 import { readFailovers } from "../model/records/failover-file.ts";
 import {
   type FailoverRecord,
@@ -17,7 +18,6 @@ import {
   shortName,
 } from "../model/records/failovers.ts";
 import { rateFlag } from "../model/uplinks.ts";
-import { resolveGuests, resolveNode } from "../pve/names.ts";
 
 export const failbackCommand = defineCommand({
   name: "failback",

@@ -30,13 +30,13 @@ import { usableState } from "../host/state-file.ts";
 import type { Ui } from "../host/ui.ts";
 import type { Cluster } from "../model/cluster.ts";
 import { listLeftOut } from "../model/guests/left-out.ts";
+import { resolveGuest, resolveGuests, resolveNode } from "../model/names.ts";
 import { readFailovers, readTestFailovers } from "../model/records/failover-file.ts";
 import { encodeFailover } from "../model/records/failover-format.ts";
 import { nameOf } from "../model/records/failovers.ts";
 import { readHolds } from "../model/records/holds.ts";
 import { formatTestFailover, TESTS_STATE } from "../model/records/scheduled-tests.ts";
 import { findNodeOrSite } from "../model/sites/arguments.ts";
-import { resolveGuest, resolveGuests, resolveNode } from "../pve/names.ts";
 
 const failoverFlags = {
   all: ["--all", "include guests that do not start at boot"],

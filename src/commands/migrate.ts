@@ -11,8 +11,8 @@ import { findMigrations, type MigrationRequest } from "../guests/migrate/plan.ts
 import { applySteps } from "../host/step.ts";
 import { agreed } from "../host/ui.ts";
 import { cardReport } from "../model/guests/reach.ts";
+import { resolveGuests, resolveNode } from "../model/names.ts";
 import { rateFlag } from "../model/uplinks.ts";
-import { resolveGuests, resolveNode } from "../pve/names.ts";
 
 export const migrateCommand = defineCommand({
   name: "migrate",

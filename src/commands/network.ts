@@ -12,7 +12,7 @@ import { listNetwork } from "../guests/network/list.ts";
 import { networkLines } from "../guests/network/list-lines.ts";
 import { setAddress, setHome } from "../guests/network/set.ts";
 import { disabledLines, enabledLines } from "../guests/network/switch.ts";
-import { resolveGuest, resolveNode } from "../pve/names.ts";
+import { resolveGuest, resolveNode } from "../model/names.ts";
 
 const listCommand = defineCommand({
   name: "list",

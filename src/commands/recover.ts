@@ -11,7 +11,7 @@ import { renumberDuplicate } from "../membership/recover/duplicate.ts";
 import { type RecoverResult, recoverCluster } from "../membership/recover/recover.ts";
 import { backupStep } from "../membership/shared-steps.ts";
 import { openCluster } from "../model/cluster.ts";
-import { resolveGuest } from "../pve/names.ts";
+import { resolveGuest } from "../model/names.ts";
 
 export const recoverCommand = defineCommand({
   name: "recover",

@@ -25,9 +25,9 @@ import {
 } from "../guests/replication/replicate.ts";
 import { clock } from "../host/clock.ts";
 import { quote } from "../host/ssh.ts";
+import { resolveGuests, resolveNode } from "../model/names.ts";
 import { REPLICATE_RATE, REPLICATE_SCHEDULE, REPLICATE_WINDOW } from "../model/settings/keys.ts";
 import { flagFor } from "../model/settings/spelling.ts";
-import { resolveGuests, resolveNode } from "../pve/names.ts";
 import { DEFAULT_SCHEDULE } from "../pve/replication/jobs.ts";
 
 const folder = z

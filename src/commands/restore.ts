@@ -11,11 +11,11 @@ import { formatGuestsWithPoints, formatPoints, listUnsuited, pointJson } from ".
 import { type RestoreResult, restore } from "../guests/restore/restore.ts";
 import { plain } from "../host/log.ts";
 import type { Cluster } from "../model/cluster.ts";
+import { resolveGuest } from "../model/names.ts";
 import { readOpenSwitches } from "../model/records/switches.ts";
 import { NO_SCHEDULE, RESTORE_POINTS } from "../model/settings/keys.ts";
 import { readSettings } from "../model/settings/settings.ts";
 import { readAllVersions } from "../model/versions/list.ts";
-import { resolveGuest } from "../pve/names.ts";
 
 const restoreFlags = {
   list: ["--list", "list the guest's restore points"],

@@ -11,7 +11,7 @@ import { describeTestFailover } from "../health/test-failovers.ts";
 import { clock } from "../host/clock.ts";
 import { plain } from "../host/log.ts";
 import { type Cluster, openCluster } from "../model/cluster.ts";
-import { formatMayFail } from "../pve/quorum.ts";
+import { formatMayFail } from "../model/votes.ts";
 import { formatPath } from "../tailnet/cli/tailnet.ts";
 
 export const statusCommand = defineCommand({

@@ -12,7 +12,7 @@ import type { Reader } from "../host/host.ts";
 import { localTransport } from "../host/local.ts";
 import { type Program, programAt } from "../host/program.ts";
 import { ownProgram } from "../host/run.ts";
-import { resolveGuest } from "../pve/names.ts";
+import { resolveGuest } from "../model/names.ts";
 import { type CreateResult, createTestbed } from "../testbed/create.ts";
 import { type DestroyResult, destroyTestbed } from "../testbed/destroy.ts";
 import { assertSnapshotName } from "../testbed/plan.ts";

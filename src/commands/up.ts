@@ -17,7 +17,7 @@ import type { ControllerOptions, ControllerResult } from "../membership/remote/h
 import { makeConnections, parseTargets, type Target } from "../membership/remote/ssh.ts";
 import { assertSiteHosts } from "../membership/up/site.ts";
 import type { UpResult } from "../membership/up/up.ts";
-import { isCalled } from "../pve/types.ts";
+import { isCalled } from "../model/peers.ts";
 import { readTailnet } from "../tailnet/cli/tailnet.ts";
 import { VERSION } from "../version.ts";
 

@@ -6,7 +6,7 @@ import { assertRoot } from "../cli/report-error.ts";
 import { changeHere, DRY_RUN, openOwnCluster } from "../cli/run.ts";
 import { UserError } from "../errors.ts";
 import { wrap } from "../format.ts";
-import { resolveGuests } from "../pve/names.ts";
+import { resolveGuests } from "../model/names.ts";
 import { upgradeTailmox } from "../upgrade/tailmox-only.ts";
 import { type UpgradeResult, upgradeCluster } from "../upgrade/upgrade.ts";
 

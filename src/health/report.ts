@@ -1,7 +1,7 @@
 import { counted, wrap } from "../format.ts";
 import type { InspectedCluster, InspectedNode } from "../model/inspection/inspected.ts";
 import { votesOf, whoMayFail } from "../model/inspection/votes.ts";
-import { formatMayFail } from "../pve/quorum.ts";
+import { formatMayFail } from "../model/votes.ts";
 import { formatPlannedAbsence } from "./checks/votes.ts";
 import type { Finding } from "./finding.ts";
 

@@ -1,15 +1,14 @@
 import { agreed, type Consent, type Ui } from "../host/ui.ts";
 import type { Cluster } from "../model/cluster.ts";
+import { resolveNode } from "../model/names.ts";
 import { catchUpFix, STAYS_BEHIND } from "../model/planned-absence.ts";
 import { PLANNED_ABSENCE_FILE, PLANNED_ABSENCE_STATE } from "../model/records/planned-absence.ts";
 import { findNodeOrSite } from "../model/sites/arguments.ts";
-import { fencingWarnings } from "../pve/ha/fencing.ts";
+import { currentVoters, fencingWarnings, formatVoters, votesOfVoters } from "../model/votes.ts";
 import { HA_RESOURCES, hasHaResources } from "../pve/ha/resources.ts";
 import { findNode } from "../pve/membership.ts";
-import { resolveNode } from "../pve/names.ts";
 import type { ClusterNode } from "../pve/types.ts";
 import { fetchesAtBoot } from "./steps/corosync-drop-in.ts";
-import { currentVoters, formatVoters, votesOfVoters } from "./votes.ts";
 
 interface PlannedAbsenceOptions extends Consent {
   /** Nodes or sites. */

@@ -17,8 +17,8 @@ import { WAIT_TAG } from "../model/records/no-quorum.ts";
 import { QDEVICE_STATE } from "../model/records/qdevice.ts";
 import { withShownLock } from "../model/shown-lock.ts";
 import { type Sites, siteWith } from "../model/sites/sites.ts";
+import { fencingWarnings, formatVoters } from "../model/votes.ts";
 import { parseCorosyncConf, parseSections, sectionAt, withVotes } from "../pve/corosync/conf.ts";
-import { fencingWarnings } from "../pve/ha/fencing.ts";
 import { HA_RESOURCES, hasHaResources } from "../pve/ha/resources.ts";
 import { primaryOf, withSecondVote } from "../pve/quorum.ts";
 import { sameName } from "../pve/types.ts";
@@ -27,7 +27,6 @@ import { setVotes } from "./qdevice/second-vote.ts";
 import { readWholeCluster } from "./qdevice/steps.ts";
 import { backupStep } from "./shared-steps.ts";
 import { corosyncOrder, hasCurrentDropIn } from "./steps/corosync-drop-in.ts";
-import { formatVoters } from "./votes.ts";
 
 type PrimarySite =
   /** `site` is the name of the node if it has no site of its own. */

@@ -1,5 +1,5 @@
 import { UserError } from "../errors.ts";
-import { majorityOf } from "../pve/quorum.ts";
+import { majorityOf, sumVotes } from "../pve/quorum.ts";
 import type { ClusterNode, ClusterStatus } from "../pve/types.ts";
 
 /** Returns the nodes that are offline on purpose right now (`tailmox away`). */
@@ -14,8 +14,7 @@ export function withoutAway(cluster: ClusterStatus): ClusterStatus {
 
 /** Counts the missing votes, apart from those of nodes that are offline on purpose. */
 export function missingVotes(cluster: ClusterStatus): number {
-  const excused = awayIn(cluster).reduce((sum, { votes }) => sum + votes, 0);
-  return cluster.expectedVotes - excused - cluster.presentVotes;
+  return cluster.expectedVotes - sumVotes(awayIn(cluster)) - cluster.presentVotes;
 }
 
 /** Whether the cluster is quorate and has all the votes that are expected to be present. */

@@ -4,7 +4,7 @@ import type { Reader } from "../host/host.ts";
 import { parseJson } from "../host/json.ts";
 import { firstLink, linkAddress, parseCorosyncConf, sharedIds } from "./corosync/conf.ts";
 import { MASTER_CONF } from "./corosync/files.ts";
-import type { PvecmStatus } from "./quorum.ts";
+import { type PvecmStatus, sumVotes } from "./quorum.ts";
 import type { ClusterStatus } from "./types.ts";
 
 /** Text that is safe to show on a terminal: it is short, and has no control characters. */
@@ -32,7 +32,7 @@ export function describeCluster(
   return {
     name: conf?.clusterName ?? members.cluster?.name ?? "",
     quorate: status?.quorate ?? false,
-    expectedVotes: status?.expectedVotes ?? listed.reduce((sum, { votes }) => sum + votes, 0),
+    expectedVotes: status?.expectedVotes ?? sumVotes(listed),
     presentVotes: status?.totalVotes ?? 0,
     members: listed,
     qdevice: conf?.qdevice ?? false,

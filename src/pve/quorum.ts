@@ -63,66 +63,27 @@ export function parsePvecmStatus(text: string): PvecmStatus | undefined {
 /** Matches a row such as "0x00000002          1    A,V,NMW 100.64.0.12 (local)". */
 const MEMBER_ROW = unix(/^[ \t]*0x([0-9a-f]{8})[ \t]+(\d+)[ \t]+(?:(NR|N?A,N?V,N?MW)[ \t]+)?\S.*$/gm);
 
-/** An online node, or the QDevice, with its votes. */
-interface Voter {
-  readonly name: string;
-  readonly votes: number;
-}
+type HasVotes = { readonly votes: number };
 
-/** Which nodes may fail without costing the quorum. Nodes can have different numbers of votes. */
-export interface Spare {
-  /** How many nodes may fail at once, whichever they are. */
-  readonly count: number;
-  /** The nodes that must stay online, while any other one may fail. */
-  readonly needed: readonly string[];
-}
-
-export function spareOf(voters: readonly Voter[], neededVotes: number): Spare {
-  const heaviest = [...voters].sort((a, b) => b.votes - a.votes);
-  const total = heaviest.reduce((sum, { votes }) => sum + votes, 0);
-  let left = total;
-  const enough = heaviest.findIndex(({ votes }) => {
-    left -= votes;
-    return left < neededVotes;
-  });
-  const needed = voters.filter(({ votes }) => total - votes < neededVotes).map(({ name }) => name);
-  return { count: Math.max(0, enough), needed: needed.length < voters.length ? needed : [] };
+export function sumVotes(voters: readonly HasVotes[]): number {
+  return voters.reduce((sum, { votes }) => sum + votes, 0);
 }
 
 /** The node that has two votes while every other has one. */
-export function withSecondVote<Node extends Voter>(nodes: readonly Node[]): Node | undefined {
+export function withSecondVote<Node extends HasVotes>(nodes: readonly Node[]): Node | undefined {
   const [node, ...more] = nodes.filter(({ votes }) => votes !== 1);
   return node?.votes === 2 && more.length === 0 ? node : undefined;
 }
 
 /** The node of a primary site: one of two voters, which has quorum alone because of its second vote. */
-export function primaryOf<Node extends Voter>(nodes: readonly Node[], hasQdevice = false): Node | undefined {
+export function primaryOf<Node extends HasVotes>(
+  nodes: readonly Node[],
+  hasQdevice = false,
+): Node | undefined {
   return nodes.length === 2 && !hasQdevice ? withSecondVote(nodes) : undefined;
 }
 
 /** Returns the smallest number that is more than half. */
 export function majorityOf(votes: number): number {
   return Math.floor(votes / 2) + 1;
-}
-
-/** Returns a phrase that follows a vote count, such as "1 may fail". */
-export function formatMayFail({ count, needed }: Spare): string {
-  return needed.length > 0 ? formatNeeded(needed) : `${count || "none"} may fail`;
-}
-
-/** Returns a phrase that stands alone, such as "one more node may fail". */
-export function formatSpare({ count, needed }: Spare): string {
-  if (needed.length > 0) return formatNeeded(needed);
-  if (count === 0) return "no further node may fail";
-  return count === 1 ? "one more node may fail" : `${count} more nodes may fail`;
-}
-
-/** Returns `formatSpare` as a sentence. A node name at its start keeps its case. */
-export function spareSentence(spare: Spare): string {
-  const text = formatSpare(spare);
-  return `${spare.needed.length > 0 ? text : text.charAt(0).toUpperCase() + text.slice(1)}.`;
-}
-
-function formatNeeded(needed: readonly string[]): string {
-  return `${needed.join(" and ")} must stay online, any other node may fail`;
 }

@@ -2,6 +2,7 @@ import { z } from "zod";
 import { UserError } from "../errors.ts";
 import type { Host, Reader, Writer } from "../host/host.ts";
 import { parseJson } from "../host/json.ts";
+import { isGuestCalled } from "../model/names.ts";
 import {
   type Power,
   readPower,
@@ -10,7 +11,6 @@ import {
   type Snapshot,
   type VmConfig,
 } from "../pve/guests/vms.ts";
-import { isGuestCalled } from "../pve/names.ts";
 import { readLocalNode } from "../pve/node.ts";
 
 /** A VM whose marker has its own VMID and UUID. */

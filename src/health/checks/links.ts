@@ -9,9 +9,9 @@ import {
   roughChanges,
   type TotemSettings,
 } from "../../links/index.ts";
+import { FELT_LOSS } from "../../model/felt-loss.ts";
 import type { InspectedCluster, InspectedNode, PingCount } from "../../model/inspection/inspected.ts";
 import { firstLink, linkPort, parseCorosyncConf } from "../../pve/corosync/conf.ts";
-import { FELT_LOSS } from "../../pve/corosync/felt-loss.ts";
 import type { Check, Finding } from "../finding.ts";
 import { settingsOf } from "./configuration.ts";
 

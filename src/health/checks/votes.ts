@@ -12,8 +12,9 @@ import {
 } from "../../model/inspection/votes.ts";
 import { needsQdevice } from "../../model/records/qdevice.ts";
 import { failoverTarget } from "../../model/sites/arguments.ts";
+import { spareSentence } from "../../model/votes.ts";
 import { firstLink, linkPort, parseCorosyncConf } from "../../pve/corosync/conf.ts";
-import { spareSentence, withSecondVote } from "../../pve/quorum.ts";
+import { withSecondVote } from "../../pve/quorum.ts";
 import type { Check, Finding } from "../finding.ts";
 import { corosyncRepair } from "./configuration.ts";
 

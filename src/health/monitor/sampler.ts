@@ -4,9 +4,9 @@ import type { InspectedCluster, InspectedNode, PingCount } from "../../model/ins
 import { factsOf } from "../../model/inspection/node-facts.ts";
 import { inspectedSites } from "../../model/inspection/sites.ts";
 import { plannedOffline, votesOf, whoMayFail } from "../../model/inspection/votes.ts";
+import { spareSentence } from "../../model/votes.ts";
 import { linksWithStats, parseCmap } from "../../pve/corosync/cmap.ts";
 import { type ConfNode, linkAddress, parseCorosyncConf } from "../../pve/corosync/conf.ts";
-import { spareSentence } from "../../pve/quorum.ts";
 import { sameName } from "../../pve/types.ts";
 import { formatPlannedAbsence } from "../checks/votes.ts";
 import { type Finding, type FindingReport, reportOf, sentenceOf } from "../finding.ts";

@@ -3,7 +3,7 @@ import type { Reader, TcpAnswer } from "../../host/host.ts";
 import { type Lan, readLans } from "../../host/network.ts";
 import type { Echoes, PacketSizes } from "../../host/ping.ts";
 import { coveredLanFix, coveredLans, type Routing, readRouting } from "../../model/access/subnet-routes.ts";
-import type { Finding, Obstacle } from "../../pve/types.ts";
+import type { Finding, Obstacle } from "../../model/peers.ts";
 import type { Path, Prefs, TailnetStatus } from "../../tailnet/cli/tailnet.ts";
 
 /** This many pings give a median and a first estimate of loss. `tailmox latency` can send more. */

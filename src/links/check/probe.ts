@@ -1,10 +1,11 @@
 import { askWebClock, type ClockSkew } from "../../host/clock-skew.ts";
 import type { Host, TcpAnswer } from "../../host/host.ts";
 import { type Echoes, type PacketSizes, pingHost, tryPacketSizes } from "../../host/ping.ts";
+import type { Finding, Obstacle } from "../../model/peers.ts";
 import type { KnetStats } from "../../pve/corosync/cmap.ts";
 import { readLinkStats } from "../../pve/corosync/runtime.ts";
 import { parsePveVersion, readNodeVersion } from "../../pve/node.ts";
-import type { Finding, Membership, Obstacle } from "../../pve/types.ts";
+import type { Membership } from "../../pve/types.ts";
 import { wakePath, wakeTunnel } from "../../tailnet/cli/ping.ts";
 import { type Path, parseStatus } from "../../tailnet/cli/tailnet.ts";
 import type { AskedPeer } from "../discovery/ask.ts";

@@ -1,5 +1,5 @@
+import type { Finding, Obstacle } from "../../model/peers.ts";
 import type { KnetStats } from "../../pve/corosync/cmap.ts";
-import type { Finding, Obstacle } from "../../pve/types.ts";
 import type { BeaconAnswer, Echo } from "../discovery/beacon-client.ts";
 import { LINK0_PORT } from "../discovery/beacon-protocol.ts";
 import { REJECTS } from "./checks.ts";

@@ -1,5 +1,6 @@
 import { counted } from "../../format.ts";
-import type { ClusterStatus, Peer, PeerMembership } from "../../pve/types.ts";
+import type { Peer, PeerMembership } from "../../model/peers.ts";
+import type { ClusterStatus } from "../../pve/types.ts";
 
 /** What a host says about itself, and the evidence that confirms it. */
 type Claim = Pick<Peer, "address" | "verdict" | "answered" | "named">;

@@ -1,5 +1,6 @@
 import { UserError } from "../../errors.ts";
-import type { ClusterNode, RingPosition } from "../../pve/types.ts";
+import type { RingPosition } from "../../model/peers.ts";
+import type { ClusterNode } from "../../pve/types.ts";
 import type { LatencyMatrix, Link } from "./matrix.ts";
 import { fullMesh, linkOf, type Mesh, nameOf } from "./mesh.ts";
 import { EXACT_STOPS, exactTour, searchTour, tourLength } from "./shortest-ring.ts";

@@ -2,8 +2,8 @@ import { isIPv4 } from "node:net";
 import { readAddresses, readLans } from "../../host/network.ts";
 import { concurrently } from "../../host/run.ts";
 import type { Cluster } from "../../model/cluster.ts";
+import { lanAround, readOwnLan } from "../../model/own-lan.ts";
 import type { LanRecord } from "../../model/records/lan-move.ts";
-import { lanAround, readOwnLan } from "../../pve/own-lan.ts";
 import type { ClusterStatus } from "../../pve/types.ts";
 
 /**

@@ -2,6 +2,7 @@ import type { Step } from "../../host/step.ts";
 import { type Cluster, openCluster } from "../../model/cluster.ts";
 import { isWhole } from "../../model/planned-absence.ts";
 import type { Leaving } from "../../model/records/leave.ts";
+import { type Voter, votersWith } from "../../model/votes.ts";
 import type { ClusterNode } from "../../pve/types.ts";
 import {
   planQdevice,
@@ -11,7 +12,6 @@ import {
   withQdeviceOut,
 } from "../qdevice/set-aside.ts";
 import type { RemainingNode } from "../remove/forget-node.ts";
-import { type Voter, votersWith } from "../votes.ts";
 import type { Contact } from "./facts.ts";
 
 export interface QdeviceOfLeave {

@@ -10,20 +10,28 @@ import type { Cluster } from "../../model/cluster.ts";
 import { assertSameNodes } from "../../model/membership.ts";
 import { QDEVICE_RECORD } from "../../model/records/qdevice.ts";
 import { withShownLock } from "../../model/shown-lock.ts";
+import {
+  fencingWarnings,
+  formatMayFail,
+  formatVoters,
+  formatVotes,
+  spareOf,
+  type Votes,
+  votesNow,
+  votesOfVoters,
+} from "../../model/votes.ts";
 import { isThere } from "../../pve/backups.ts";
 import { qdeviceAddress, withQdevice, withVotes } from "../../pve/corosync/conf.ts";
 import { QDEVICE_DIR, QNETD_PORT } from "../../pve/corosync/qdevice.ts";
 import { networkCardsOf, parseGuestConfig } from "../../pve/guests/config.ts";
 import { readConfigFiles } from "../../pve/guests/guest.ts";
-import { fencingWarnings } from "../../pve/ha/fencing.ts";
 import { HA_RESOURCES, hasHaResources } from "../../pve/ha/resources.ts";
 import { noCluster } from "../../pve/membership.ts";
 import { readLocalNode } from "../../pve/node.ts";
-import { formatMayFail, primaryOf, spareOf } from "../../pve/quorum.ts";
+import { primaryOf } from "../../pve/quorum.ts";
 import { type ClusterStatus, sameName } from "../../pve/types.ts";
 import { DEFAULT_TAG, readTailnet } from "../../tailnet/cli/tailnet.ts";
 import { backupStep } from "../shared-steps.ts";
-import { formatVoters, formatVotes, type Votes, votesNow, votesOfVoters } from "../votes.ts";
 import { setVotes, withoutPrimary } from "./second-vote.ts";
 import { planQdeviceSite } from "./site.ts";
 import {
@@ -323,10 +331,7 @@ function sidesOf({ members }: ClusterStatus, qdevice: string): string[] {
 
 function isOdd({ name, members }: ClusterStatus): UserError {
   const { length } = members;
-  const why =
-    length === 1
-      ? "a single node always has quorum"
-      : formatMayFail(spareOf(members, votesOfVoters(members).quorum));
+  const why = length === 1 ? "a single node always has quorum" : formatMayFail(spareOf(members));
   return new UserError(
     "E_VOTE_ODD",
     `"${name}" has ${counted(length, "node")} and does not need a QDevice: ${why}`,

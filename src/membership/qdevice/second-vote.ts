@@ -9,13 +9,13 @@ import type { Host } from "../../host/host.ts";
 import { concurrently, runOrThrow, SYNC_MS, waitFor } from "../../host/run.ts";
 import type { Step } from "../../host/step.ts";
 import type { Cluster } from "../../model/cluster.ts";
+import type { Voter } from "../../model/votes.ts";
 import { SYNC } from "../../pve/backups.ts";
 import { parseCorosyncConf, withVotes } from "../../pve/corosync/conf.ts";
 import { LOCAL_CONF } from "../../pve/corosync/files.ts";
 import { readQuorum } from "../../pve/corosync/runtime.ts";
 import { primaryOf } from "../../pve/quorum.ts";
 import type { ClusterStatus } from "../../pve/types.ts";
-import type { Voter } from "../votes.ts";
 import { failure, readWholeCluster } from "./steps.ts";
 
 /** The caller holds the cluster lock. `reach` connects to all nodes. Quorum is never lost, so HA stays armed. */

@@ -17,10 +17,10 @@ import { ensureStep, type Step } from "../../host/step.ts";
 import { unix } from "../../host/unix-text.ts";
 import type { Cluster } from "../../model/cluster.ts";
 import { needsQdevice, QDEVICE_STATE, type QdeviceRecord } from "../../model/records/qdevice.ts";
+import type { Voter } from "../../model/votes.ts";
 import { qdeviceAddress, withoutNode, withQdevice } from "../../pve/corosync/conf.ts";
 import { copyQdeviceStore, hasQdeviceStore, qdeviceSection } from "../../pve/corosync/qdevice.ts";
 import { HA_NOTE } from "../../pve/ha/disarm.ts";
-import type { Voter } from "../votes.ts";
 import { doWithoutQdevice } from "./lost-vote.ts";
 import {
   assertPortOpen,

@@ -20,6 +20,7 @@ import type { Cluster } from "../../model/cluster.ts";
 import type { Inspection } from "../../model/inspection/inspect.ts";
 import type { Partition } from "../../model/inspection/partitions.ts";
 import { assertNotShutOut } from "../../model/inspection/votes.ts";
+import { resolveNode } from "../../model/names.ts";
 import { protectionPart } from "../../model/parts/protection.ts";
 import { partSteps } from "../../model/parts/steps.ts";
 import {
@@ -35,9 +36,8 @@ import {
   probeMissingNodes,
   silentQdeviceWarnings,
 } from "../../model/splits/force-quorum.ts";
-import { fencingDanger } from "../../pve/ha/fencing.ts";
+import { fencingDanger } from "../../model/votes.ts";
 import { findNode, noCluster } from "../../pve/membership.ts";
-import { resolveNode } from "../../pve/names.ts";
 import { backupStep } from "../shared-steps.ts";
 import { changesOf, type SideChange, wins } from "./compare-sides.ts";
 import { countOwnGuests, firstName, hasRemoved, readSides, runningTwice, type Side } from "./facts.ts";

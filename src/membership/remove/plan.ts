@@ -2,6 +2,7 @@ import { counted, utcTime } from "../../format.ts";
 import type { Plan, Step } from "../../host/step.ts";
 import type { Cluster } from "../../model/cluster.ts";
 import type { StrandedGuest } from "../../model/placement/stranded.ts";
+import { formatVoters, formatVotes, type Voter, votesNow } from "../../model/votes.ts";
 import { readQuorum } from "../../pve/corosync/runtime.ts";
 import { movePveFile } from "../../pve/files/write.ts";
 import { withHaDisarmed } from "../../pve/ha/disarm.ts";
@@ -13,7 +14,6 @@ import { resetLastVote } from "../qdevice/second-vote.ts";
 import { dropWithQdevice, type QdevicePlan, settleQdevice } from "../qdevice/set-aside.ts";
 import type { GoingRoot } from "../root-keys.ts";
 import { backupStep, type Parting } from "../shared-steps.ts";
-import { formatVoters, formatVotes, type Voter, votesNow } from "../votes.ts";
 import { forgetHa } from "./forget-ha.ts";
 import {
   forgetDirectory,

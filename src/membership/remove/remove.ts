@@ -3,7 +3,9 @@ import { backupPath, type Reader } from "../../host/host.ts";
 import { applySteps } from "../../host/step.ts";
 import { agreed, type Consent, type Ui } from "../../host/ui.ts";
 import type { Cluster } from "../../model/cluster.ts";
+import { readBlock } from "../../model/hosts-file.ts";
 import { assertSameNodes } from "../../model/membership.ts";
+import { resolveNode } from "../../model/names.ts";
 import { type StrandedGuest, strandedGuests } from "../../model/placement/stranded.ts";
 import { formatAway } from "../../model/planned-absence.ts";
 import { failoversWith } from "../../model/records/failover-file.ts";
@@ -12,11 +14,17 @@ import { SETTINGS_STATE } from "../../model/records/settings.ts";
 import { START_WITHOUT_QUORUM } from "../../model/settings/keys.ts";
 import { parseSettings } from "../../model/settings/settings.ts";
 import { withShownLock } from "../../model/shown-lock.ts";
-import { fencingWarnings } from "../../pve/ha/fencing.ts";
+import {
+  currentVoters,
+  fencingWarnings,
+  formatVotes,
+  type Votes,
+  votersWith,
+  votesNow,
+  votesOfVoters,
+} from "../../model/votes.ts";
 import { HA_RESOURCES, hasHaResources } from "../../pve/ha/resources.ts";
-import { readBlock } from "../../pve/hosts-file.ts";
 import { noCluster } from "../../pve/membership.ts";
-import { resolveNode } from "../../pve/names.ts";
 import { readLocalNode } from "../../pve/node.ts";
 import { primaryOf } from "../../pve/quorum.ts";
 import { type ClusterStatus, sameName } from "../../pve/types.ts";
@@ -25,7 +33,6 @@ import { planTableRemoval } from "../guest-network.ts";
 import { planQdevice } from "../qdevice/set-aside.ts";
 import type { Parting } from "../shared-steps.ts";
 import { readClusterKeys } from "../steps/authorize.ts";
-import { currentVoters, formatVotes, type Votes, votersWith, votesNow, votesOfVoters } from "../votes.ts";
 import { letHaFinish, takenWithoutDisks, waitingForHa } from "./forget-ha.ts";
 import { namedEntries, readRootKeys, whoKnows } from "./forget-node.ts";
 import { forgetRights } from "./forget-rights.ts";

@@ -1,7 +1,7 @@
 import type { Host } from "../../host/host.ts";
 import { READ_PVE } from "../../host/programs.ts";
 import { unix } from "../../host/unix-text.ts";
-import { renameInHosts } from "../../pve/hosts-file.ts";
+import { renameInHosts } from "../../model/hosts-file.ts";
 import { PVE_REFERENCES, type Rename } from "../../pve/node-references.ts";
 
 /**

@@ -4,7 +4,7 @@ import { BACKUPS, type Host } from "../../host/host.ts";
 import { poll } from "../../host/run.ts";
 import type { Step, StepResult } from "../../host/step.ts";
 import { distributeNames, readHosts } from "../../model/access/hosts-steps.ts";
-import { editHosts, namesForNode, namesOfAll } from "../../pve/hosts-file.ts";
+import { editHosts, namesForNode, namesOfAll } from "../../model/hosts-file.ts";
 import { syncNode } from "../../pve/publish-address.ts";
 import { type ClusterNode, sameName } from "../../pve/types.ts";
 import { tryReadCluster } from "../own-cluster.ts";

@@ -13,9 +13,10 @@ import {
   startBeacon,
 } from "../../links/index.ts";
 import { readMembership } from "../../model/membership.ts";
+import { type Called, calledOf, isCalled } from "../../model/peers.ts";
 import { isWhole } from "../../model/planned-absence.ts";
 import { readLocalNode } from "../../pve/node.ts";
-import { type Called, type ClusterStatus, calledOf, isCalled } from "../../pve/types.ts";
+import type { ClusterStatus } from "../../pve/types.ts";
 import { assertFit } from "../../tailnet/cli/fit.ts";
 import { readTailnet, withTag } from "../../tailnet/cli/tailnet.ts";
 import { tryReadCluster } from "../own-cluster.ts";

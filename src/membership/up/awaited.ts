@@ -1,4 +1,5 @@
-import type { ClusterNode, Peer } from "../../pve/types.ts";
+import type { Peer } from "../../model/peers.ts";
+import type { ClusterNode } from "../../pve/types.ts";
 import type { Decision } from "./rules.ts";
 
 /** An event on another host that could change this host's decision. */

@@ -16,11 +16,12 @@ import {
   probeFrom,
   ringPosition,
 } from "../../links/index.ts";
+import type { RingPosition } from "../../model/peers.ts";
 import { awayIn, withoutAway } from "../../model/planned-absence.ts";
+import { formatMayFail, type Spare, spareOf } from "../../model/votes.ts";
 import { MASTER_CONF } from "../../pve/corosync/files.ts";
 import { usesHa } from "../../pve/ha/resources.ts";
-import { formatMayFail, majorityOf, type Spare, spareOf } from "../../pve/quorum.ts";
-import type { ClusterStatus, RingPosition } from "../../pve/types.ts";
+import type { ClusterStatus } from "../../pve/types.ts";
 import { withoutPrimary } from "../qdevice/second-vote.ts";
 import { type KnownPeer, selfIn, type UpContext, type UpOptions, type UpUi } from "./types.ts";
 
@@ -64,7 +65,8 @@ export async function previewJoin(
   ]);
   const measured = meshOrReason(matrix);
   const position = ringPosition(cluster.members, self.name, rttIn(matrix));
-  const spare = spareWith(cluster, self);
+  // Proxmox gives a new node one vote. Existing nodes may have been given more.
+  const spare = spareOf([...withoutPrimary(cluster), { name: self.name, votes: 1 }]);
   if (typeof measured === "string") {
     return { ringPosition: position, spare, mesh: undefined, forecast: measured };
   }
@@ -83,12 +85,6 @@ export async function previewJoin(
   const forecast = forecastOf(mesh, timers);
   ui.journal.write({ event: "forecast", ...(typeof forecast === "string" ? { forecast } : forecast) });
   return { ringPosition: position, spare, mesh, forecast };
-}
-
-/** Proxmox gives a new node one vote. Existing nodes may have been given more. */
-function spareWith(cluster: ClusterStatus, { name }: Joiner): Spare {
-  const voters = [...withoutPrimary(cluster), { name, votes: 1 }];
-  return spareOf(voters, majorityOf(voters.reduce((sum, { votes }) => sum + votes, 0)));
 }
 
 function meshOrReason(matrix: LatencyMatrix): Mesh | string {

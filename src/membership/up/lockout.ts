@@ -6,6 +6,7 @@ import { unix } from "../../host/unix-text.ts";
 import { inTailnetRange } from "../../ip.ts";
 import { admitCommand, admittedLans, isOwnNetwork, lanAccessOf } from "../../model/access/lan-rule.ts";
 import { admitPeersAdvice, tailnetAccessOf, withTailnetRules } from "../../model/access/tailnet-rules.ts";
+import { readOwnLan } from "../../model/own-lan.ts";
 import {
   type AdminSession,
   CLUSTER_FIREWALL,
@@ -14,7 +15,6 @@ import {
   parseFirewall,
   replacesLocalNetwork,
 } from "../../pve/firewall.ts";
-import { readOwnLan } from "../../pve/own-lan.ts";
 import { readTailnet } from "../../tailnet/cli/tailnet.ts";
 import { importedHostFirewall, mergeFirewall } from "../import/firewall-settings.ts";
 import type { Decision } from "./rules.ts";

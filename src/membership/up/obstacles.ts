@@ -1,6 +1,6 @@
 import { combined, obstacleOf, throwAll, UserError } from "../../errors.ts";
 import { loginObstacles } from "../../model/access/root-login.ts";
-import { namesOfAll } from "../../pve/hosts-file.ts";
+import { namesOfAll } from "../../model/hosts-file.ts";
 import { planMerge } from "../import/import.ts";
 import { assertNotRed, type JoinPreview } from "./forecast.ts";
 import { planGuests } from "./guests.ts";

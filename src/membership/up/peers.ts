@@ -30,8 +30,8 @@ import {
   type VisiblePeer,
   visiblePeers,
 } from "../../links/index.ts";
+import { calledOf, findPeer, type Peer } from "../../model/peers.ts";
 import { awayIn } from "../../model/planned-absence.ts";
-import { calledOf, findPeer, type Peer } from "../../pve/types.ts";
 import { readTailnet, withTag } from "../../tailnet/cli/tailnet.ts";
 import type { ReachNode } from "../steps/node-names.ts";
 import { startMemberProbe } from "./forecast.ts";

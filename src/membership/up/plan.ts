@@ -4,22 +4,17 @@ import { ownProgram } from "../../host/run.ts";
 import type { Plan, Step } from "../../host/step.ts";
 import { type HostsFileSpec, hostsFile, hostsTemplate } from "../../model/access/hosts-steps.ts";
 import { planLanRule } from "../../model/access/lan-rule.ts";
+import { editHosts, type HostsEntry, namesOfAll, readBlock, resolveIn } from "../../model/hosts-file.ts";
 import { protectionPart } from "../../model/parts/protection.ts";
 import { partSteps } from "../../model/parts/steps.ts";
+import type { Peer, RingPosition } from "../../model/peers.ts";
 import { awayIn, formatAway } from "../../model/planned-absence.ts";
 import type { Restart } from "../../model/records/before-join.ts";
 import { formatOwed, readRecords } from "../../model/records/imports.ts";
 import type { StartMode } from "../../model/settings/keys.ts";
 import { siteOf } from "../../model/sites/sites.ts";
-import { editHosts, type HostsEntry, namesOfAll, readBlock, resolveIn } from "../../pve/hosts-file.ts";
 import { publishAddress } from "../../pve/publish-address.ts";
-import {
-  type ClusterNode,
-  type ClusterStatus,
-  type Peer,
-  type RingPosition,
-  sameName,
-} from "../../pve/types.ts";
+import { type ClusterNode, type ClusterStatus, sameName } from "../../pve/types.ts";
 import { formerDevices, pruneCommand, type TailnetStatus } from "../../tailnet/cli/tailnet.ts";
 import { guestList, type Merge } from "../import/merge.ts";
 import type { Renumbering } from "../import/renumber.ts";

@@ -1,7 +1,8 @@
 import { combined, UserError } from "../../errors.ts";
 import { votesOf } from "../../links/index.ts";
+import { commonCode, type Peer } from "../../model/peers.ts";
 import { awayIn } from "../../model/planned-absence.ts";
-import { type ClusterNode, type ClusterStatus, commonCode, type Peer } from "../../pve/types.ts";
+import type { ClusterNode, ClusterStatus } from "../../pve/types.ts";
 import type { Decision, Refusal } from "./rules.ts";
 
 /** Turns a refusal into an error with a likely cause and a fix. */

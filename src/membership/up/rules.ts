@@ -1,16 +1,14 @@
 import type { UserError } from "../../errors.ts";
 import { compareAddresses, inTailnetRange } from "../../ip.ts";
 import { isConfirmed } from "../../links/index.ts";
+import { findPeer, type Peer } from "../../model/peers.ts";
 import { awayIn, cannotDoWithout, isWhole, withoutAway } from "../../model/planned-absence.ts";
 import { majorityOf } from "../../pve/quorum.ts";
 import {
   type ClusterNode,
   type ClusterStatus,
-  findPeer,
   isSameCluster,
-  type LocalHost,
   type Membership,
-  type Peer,
   sameName,
 } from "../../pve/types.ts";
 
@@ -382,4 +380,15 @@ function byReliability(a: ClusterStatus, b: ClusterStatus): number {
   const worth = ({ quorate, provisional }: ClusterStatus) =>
     (quorate ? 2 : 0) + (provisional === undefined ? 0 : 1);
   return worth(b) - worth(a);
+}
+
+/** What the decision to create or join a cluster needs to know about this host. */
+export interface LocalHost {
+  /** Its Proxmox node name. */
+  readonly node: string;
+  /** Its tailnet address. */
+  readonly address: string;
+  readonly place: Membership;
+  /** Whether Ceph is configured here. A join would replace its configuration. */
+  readonly ceph?: boolean;
 }

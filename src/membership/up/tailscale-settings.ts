@@ -6,7 +6,7 @@ import type { Progress } from "../../host/ui.ts";
 import { unix } from "../../host/unix-text.ts";
 import { isTailnetAddress } from "../../ip.ts";
 import { subnetRoutes } from "../../model/access/subnet-routes.ts";
-import { resolveIn } from "../../pve/hosts-file.ts";
+import { resolveIn } from "../../model/hosts-file.ts";
 import { type RemoteServer, readRemoteServers } from "../../pve/remote-servers.ts";
 import { type HurtfulSetting, hurtfulSettings, type TailnetStatus } from "../../tailnet/cli/tailnet.ts";
 import { changeSetting } from "../steps/tailscale.ts";

@@ -22,6 +22,7 @@ import {
   unsetCertificate,
 } from "../../model/access/web-interface.ts";
 import { assertNoThinJobs, planWatchRemoval } from "../../model/disks/thin/service/removal.ts";
+import { resolveIn } from "../../model/hosts-file.ts";
 import { readMembership } from "../../model/membership.ts";
 import { hasTimer, installTimer, removeTimer } from "../../model/parts/timer.ts";
 import { hasProtection, removeProtection } from "../../model/protection/protection.ts";
@@ -31,7 +32,6 @@ import { LOGIN_STATE } from "../../model/records/login.ts";
 import { WEB_STATE } from "../../model/records/web.ts";
 import { planStateUndo } from "../../model/registry/clean-up.ts";
 import { hasSnippetTimer, removeSnippetTimer } from "../../model/replicas/snippets.ts";
-import { resolveIn } from "../../pve/hosts-file.ts";
 import { type LocalNode, readLocalNode } from "../../pve/node.ts";
 import { publishAddress } from "../../pve/publish-address.ts";
 import { CERTIFICATE, readProxyCertificate } from "../../pve/web-certificate.ts";

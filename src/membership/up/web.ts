@@ -12,7 +12,7 @@ import {
   setCertificate,
 } from "../../model/access/web-interface.ts";
 import { readWebModes, recordWebMode } from "../../model/access/web-mode.ts";
-import type { HostsEntry } from "../../pve/hosts-file.ts";
+import type { HostsEntry } from "../../model/hosts-file.ts";
 import {
   daysUntil,
   hasAcme,

@@ -5,6 +5,7 @@ import { BACKUPS, backupPath, type Host, type Reader } from "../../host/host.ts"
 import { readAddresses } from "../../host/network.ts";
 import type { Step } from "../../host/step.ts";
 import { ensureStep } from "../../host/step.ts";
+import { readNodeName } from "../../pve/node.ts";
 import {
   editHosts,
   editTemplate,
@@ -14,9 +15,8 @@ import {
   undoHosts,
   withNewAddress,
   withoutBlock,
-} from "../../pve/hosts-file.ts";
-import { readNodeName } from "../../pve/node.ts";
-import { readOwnLan } from "../../pve/own-lan.ts";
+} from "../hosts-file.ts";
+import { readOwnLan } from "../own-lan.ts";
 
 export interface HostsFileSpec {
   readonly node: string;

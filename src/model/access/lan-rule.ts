@@ -15,7 +15,7 @@ import {
   withHostRules,
   withoutHostRules,
 } from "../../pve/firewall.ts";
-import { readOwnLan } from "../../pve/own-lan.ts";
+import { readOwnLan } from "../own-lan.ts";
 
 // The Proxmox firewall admits the network to which a node's name resolves, so a node whose name resolves to its tailnet
 // address loses its LAN (docs/facts/proxmox.md#firewall). One rule in the node's own host.fw gives it back. The

@@ -6,10 +6,10 @@ import { unix } from "../../host/unix-text.ts";
 import { inTailnetRange } from "../../ip.ts";
 import { linkAddress } from "../../pve/corosync/conf.ts";
 import { readNodeList } from "../../pve/corosync/files.ts";
-import { type HostsEntry, namesOfAll, resolveIn } from "../../pve/hosts-file.ts";
 import { readLocalNode } from "../../pve/node.ts";
 import { publishAddress } from "../../pve/publish-address.ts";
 import { readTailnet } from "../../tailnet/cli/tailnet.ts";
+import { type HostsEntry, namesOfAll, resolveIn } from "../hosts-file.ts";
 import { distributeNames } from "./hosts-steps.ts";
 
 /** The entries that belong in a host's /etc/hosts. */

@@ -10,9 +10,9 @@ import { parseJson } from "../../host/json.ts";
 import { unix } from "../../host/unix-text.ts";
 import { covers, parsePrefix } from "../../ip.ts";
 import { LOCAL_CONF } from "../../pve/corosync/files.ts";
-import { resolveIn } from "../../pve/hosts-file.ts";
 import { type RemoteServer, remoteServersIn } from "../../pve/remote-servers.ts";
 import type { TailnetStatus } from "../../tailnet/cli/tailnet.ts";
+import { resolveIn } from "../hosts-file.ts";
 
 export interface Routing {
   /** The networks for which a routing rule prefers the main table to Tailscale's. */

@@ -3,7 +3,6 @@
 import type { ClockSkew } from "../../host/clock-skew.ts";
 import type { HomeLan } from "../../host/lan-fallback-file.ts";
 import type { KnetStats } from "../../pve/corosync/cmap.ts";
-import type { Unrest } from "../../pve/corosync/unrest.ts";
 import type { Firewall, FirewallFile } from "../../pve/firewall.ts";
 import type { GuestProcess } from "../../pve/guests/processes.ts";
 import type { PvecmStatus } from "../../pve/quorum.ts";
@@ -29,6 +28,7 @@ import type { ScheduledTests } from "../records/scheduled-tests.ts";
 import type { PoolWatch } from "../records/thin-pools.ts";
 import type { UpgradeCheckpoint } from "../records/upgrade.ts";
 import type { Settings } from "../settings/settings.ts";
+import type { Unrest } from "../unrest.ts";
 import type { UnfinishedMigration, UnreadableFile } from "./probed-state.ts";
 
 /** What one node reported. A field that is undefined is unknown, because the node did not answer in time. */

@@ -1,6 +1,7 @@
 import { UserError } from "../../errors.ts";
 import { parseCorosyncConf, qdeviceAddress } from "../../pve/corosync/conf.ts";
-import { type PvecmStatus, primaryOf, type Spare, spareOf } from "../../pve/quorum.ts";
+import { type PvecmStatus, primaryOf } from "../../pve/quorum.ts";
+import { type Spare, spareOf } from "../votes.ts";
 import type { InspectedCluster, InspectedNode } from "./inspected.ts";
 
 // These functions combine what the nodes reported in an inspection into one view of the cluster's votes.

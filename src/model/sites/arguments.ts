@@ -6,8 +6,8 @@
 import { UserError } from "../../errors.ts";
 import type { Reader } from "../../host/host.ts";
 import { answersTo } from "../../host/names.ts";
-import { resolveGuest, resolveNode } from "../../pve/names.ts";
 import { type ClusterConfig, noSuchNode } from "../../pve/nodes.ts";
+import { resolveGuest, resolveNode } from "../names.ts";
 import { readSettings } from "../settings/settings.ts";
 import { readSites, type Site, type Sites, siteWith } from "./sites.ts";
 

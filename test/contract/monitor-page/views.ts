@@ -1,5 +1,5 @@
 import type { ClusterView, HistoryView, Span } from "../../../src/health/monitor/view.ts";
-import { spareSentence } from "../../../src/pve/quorum.ts";
+import { spareSentence } from "../../../src/model/votes.ts";
 
 /** Answers of a monitor as its schemas (src/health/monitor/view.ts) have them, for tests of the page alone. */
 

@@ -1,9 +1,9 @@
 import { dirname } from "node:path/posix";
 import type { RunResult } from "../../../src/host/run.ts";
 import { parseSettingsFile, totemTimers } from "../../../src/links/forecast/timers.ts";
+import { resolveIn } from "../../../src/model/hosts-file.ts";
 import { firstLink, parseCorosyncConf, parseSections } from "../../../src/pve/corosync/conf.ts";
 import { LOCAL_CONF, MASTER_CONF } from "../../../src/pve/corosync/files.ts";
-import { resolveIn } from "../../../src/pve/hosts-file.ts";
 import type { Call, Program, SimNode, World } from "../world.ts";
 import { isActive, stopUnit } from "./systemd.ts";
 

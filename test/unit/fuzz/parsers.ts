@@ -16,16 +16,16 @@ import { isFirewallOn } from "../../../src/membership/import/firewall-settings.t
 import { listen } from "../../../src/membership/remote/remote-up.ts";
 import { expiredGrants, hasOwnLine, ownersOf } from "../../../src/membership/steps/authorize.ts";
 import { parseSs, parseWho } from "../../../src/membership/up/lockout.ts";
+import { editHosts, editTemplate, readBlock, resolveIn } from "../../../src/model/hosts-file.ts";
 import { parseUnits } from "../../../src/model/inspection/node-facts.ts";
 import { parseShaping, parseUplinks } from "../../../src/model/records/bandwidth.ts";
+import { countUnrest } from "../../../src/model/unrest.ts";
 import { parseRouter } from "../../../src/model/uplinks.ts";
 import { knetStats, parseCmap } from "../../../src/pve/corosync/cmap.ts";
 import { editCorosyncConf, parseCorosyncConf } from "../../../src/pve/corosync/conf.ts";
-import { countUnrest } from "../../../src/pve/corosync/unrest.ts";
 import { parseSections } from "../../../src/pve/files/section-file.ts";
 import { parseFirewall } from "../../../src/pve/firewall.ts";
 import { allVolumesOf, parseGuestConfig } from "../../../src/pve/guests/config.ts";
-import { editHosts, editTemplate, readBlock, resolveIn } from "../../../src/pve/hosts-file.ts";
 import { parseMembers } from "../../../src/pve/membership.ts";
 import { parsePublishedAddress, parsePveVersion } from "../../../src/pve/node.ts";
 import { parseGroup, waitingMs } from "../../../src/pve/pmxcfs.ts";

@@ -2,8 +2,8 @@ import { expect, test } from "bun:test";
 import { diagnose } from "../../../src/health/diagnose.ts";
 import { FOUNDERS_SETTINGS, settingsEdit, type TotemSettings } from "../../../src/links/forecast/timers.ts";
 import type { InspectedNode } from "../../../src/model/inspection/inspected.ts";
+import { countUnrest } from "../../../src/model/unrest.ts";
 import { editCorosyncConf } from "../../../src/pve/corosync/conf.ts";
-import { countUnrest } from "../../../src/pve/corosync/unrest.ts";
 import { clusterOf, confOf, tailnet, votes } from "./cluster-of.ts";
 
 const find = (...args: Parameters<typeof clusterOf>) => diagnose(clusterOf(...args));

@@ -1,4 +1,6 @@
-import type { ClusterStatus, LocalHost, Obstacle, Peer, PeerMembership } from "../../../src/pve/types.ts";
+import type { LocalHost } from "../../../src/membership/up/rules.ts";
+import type { Obstacle, Peer, PeerMembership } from "../../../src/model/peers.ts";
+import type { ClusterStatus } from "../../../src/pve/types.ts";
 
 /** A host without a cluster. */
 export function own(node: string, address: string, guests = 0): LocalHost {

@@ -1,5 +1,6 @@
 import { expect, test } from "bun:test";
-import { formatMayFail, formatSpare, majorityOf, spareOf, spareSentence } from "../../../src/pve/quorum.ts";
+import { formatMayFail, formatSpare, spareOf, spareSentence } from "../../../src/model/votes.ts";
+import { majorityOf } from "../../../src/pve/quorum.ts";
 
 /** Hosts a, b, c ... with these votes, all of them present. */
 function spare(...votes: readonly number[]) {

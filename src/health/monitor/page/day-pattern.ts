@@ -1,4 +1,4 @@
-import { FELT_LOSS } from "../../../pve/corosync/felt-loss.ts";
+import { FELT_LOSS } from "../../../model/felt-loss.ts";
 
 export interface LinkHistory {
   readonly rttSeconds: readonly (number | null)[];

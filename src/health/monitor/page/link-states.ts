@@ -1,4 +1,4 @@
-import { FELT_LOSS } from "../../../pve/corosync/felt-loss.ts";
+import { FELT_LOSS } from "../../../model/felt-loss.ts";
 import type { ClusterView } from "../view.ts";
 
 /** The worst state comes first. "away" means that the node at one end is offline. */

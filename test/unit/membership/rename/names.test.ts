@@ -2,7 +2,7 @@ import { expect, test } from "bun:test";
 import { parsePasswords } from "../../../../src/links/discovery/passwords.ts";
 import { resolveHostname } from "../../../../src/membership/up/new-name.ts";
 import type { UpContext } from "../../../../src/membership/up/types.ts";
-import { renameInHosts } from "../../../../src/pve/hosts-file.ts";
+import { renameInHosts } from "../../../../src/model/hosts-file.ts";
 import { PVE_REFERENCES } from "../../../../src/pve/node-references.ts";
 import { OPTIONS } from "../up/options.ts";
 

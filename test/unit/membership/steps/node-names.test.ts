@@ -3,7 +3,7 @@ import { closedGate, openGate } from "../../../../src/host/gate.ts";
 import { openHost } from "../../../../src/host/host.ts";
 import { noJournal } from "../../../../src/host/log.ts";
 import { findNodesLackingNames, updateNodeNames } from "../../../../src/membership/steps/node-names.ts";
-import { editHosts, namesOfAll } from "../../../../src/pve/hosts-file.ts";
+import { editHosts, namesOfAll } from "../../../../src/model/hosts-file.ts";
 import { fakeHost } from "../../fake-host.ts";
 
 const block = (...lines: string[]) =>

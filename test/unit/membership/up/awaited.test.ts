@@ -1,7 +1,8 @@
 import { expect, test } from "bun:test";
 import { awaitedBy } from "../../../../src/membership/up/awaited.ts";
 import type { Refusal } from "../../../../src/membership/up/rules.ts";
-import type { ClusterStatus, Peer, PeerMembership } from "../../../../src/pve/types.ts";
+import type { Peer, PeerMembership } from "../../../../src/model/peers.ts";
+import type { ClusterStatus } from "../../../../src/pve/types.ts";
 
 const peer = (verdict: PeerMembership): Peer => ({
   ...{ name: "pve1", address: "100.64.0.1", verdict, rttMs: 20, answered: true, named: false, shell: false },

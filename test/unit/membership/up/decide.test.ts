@@ -1,7 +1,6 @@
 import { describe, expect, test } from "bun:test";
 import fc from "fast-check";
-import { decide } from "../../../../src/membership/up/rules.ts";
-import type { LocalHost } from "../../../../src/pve/types.ts";
+import { decide, type LocalHost } from "../../../../src/membership/up/rules.ts";
 import { cluster, here, member, own, pair, peer, standalone } from "../../pve/facts.ts";
 
 test("two clusters prevent a join until one is named", () => {

@@ -7,7 +7,7 @@ import { unanswered } from "../../../../src/links/discovery/contact.ts";
 import { assertNoLockout } from "../../../../src/membership/up/lockout.ts";
 import type { Decision } from "../../../../src/membership/up/rules.ts";
 import type { KnownPeer } from "../../../../src/membership/up/types.ts";
-import type { Peer } from "../../../../src/pve/types.ts";
+import type { Peer } from "../../../../src/model/peers.ts";
 import { fakeHost } from "../../fake-host.ts";
 import { known } from "./known-peer.ts";
 

@@ -9,7 +9,7 @@ import { unanswered } from "../../../../src/links/discovery/contact.ts";
 import { DROP_IN_FILES } from "../../../../src/membership/steps/corosync-drop-in.ts";
 import { planSteps } from "../../../../src/membership/up/plan.ts";
 import type { Decision } from "../../../../src/membership/up/rules.ts";
-import { editHosts, namesOfAll, resolveIn } from "../../../../src/pve/hosts-file.ts";
+import { editHosts, namesOfAll, resolveIn } from "../../../../src/model/hosts-file.ts";
 import type { ClusterNode, ClusterStatus } from "../../../../src/pve/types.ts";
 import { fakeHost } from "../../fake-host.ts";
 import { known } from "./known-peer.ts";

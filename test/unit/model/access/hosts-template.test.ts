@@ -1,6 +1,6 @@
 import { expect, test } from "bun:test";
 import fc from "fast-check";
-import { editTemplate, type HostsEntry, resolveIn, withoutBlock } from "../../../../src/pve/hosts-file.ts";
+import { editTemplate, type HostsEntry, resolveIn, withoutBlock } from "../../../../src/model/hosts-file.ts";
 
 const own: HostsEntry = { address: "100.64.0.6", name: "pve3", dnsName: "pve3.tail1234.ts.net" };
 const DEBIAN = `## template:jinja

@@ -1,6 +1,6 @@
 import { expect, test } from "bun:test";
 import fc from "fast-check";
-import { editHosts, resolveIn, undoHosts } from "../../../../src/pve/hosts-file.ts";
+import { editHosts, resolveIn, undoHosts } from "../../../../src/model/hosts-file.ts";
 
 const BEFORE = "127.0.0.1 localhost\n192.168.1.11 pve1.lan pve1 # by the installer\n10.0.0.9 nas\n";
 const ENTRIES = [

@@ -1,8 +1,8 @@
 import { describe, expect, test } from "bun:test";
 import fc from "fast-check";
 import { lanAccessOf } from "../../../../src/model/access/lan-rule.ts";
+import { ownLanOf } from "../../../../src/model/own-lan.ts";
 import { admits, parseFirewall, withoutHostRules } from "../../../../src/pve/firewall.ts";
-import { ownLanOf } from "../../../../src/pve/own-lan.ts";
 
 const LAN = "192.168.1.0/24";
 

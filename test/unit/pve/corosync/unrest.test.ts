@@ -1,5 +1,5 @@
 import { expect, test } from "bun:test";
-import { countUnrest } from "../../../../src/pve/corosync/unrest.ts";
+import { countUnrest } from "../../../../src/model/unrest.ts";
 
 // These logs have no "is up", as when data brings a link up (docs/facts/corosync.md#tools-and-log-lines).
 const at = (s: number, text: string) => `${s}.000001 pve1 corosync[9]:   ${text}\n`;

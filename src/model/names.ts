@@ -8,13 +8,13 @@ import { isIPv4 } from "node:net";
 import { UserError } from "../errors.ts";
 import type { Reader } from "../host/host.ts";
 import { answersTo } from "../host/names.ts";
+import { readNodeList } from "../pve/corosync/files.ts";
+import { readGuestNumbers } from "../pve/files/pve-files.ts";
+import { parseGuestConfig } from "../pve/guests/config.ts";
+import { type GuestId, readConfigFiles } from "../pve/guests/guest.ts";
+import { sameName } from "../pve/types.ts";
 import { readTailnet, type TailnetNode } from "../tailnet/cli/tailnet.ts";
-import { readNodeList } from "./corosync/files.ts";
-import { readGuestNumbers } from "./files/pve-files.ts";
-import { parseGuestConfig } from "./guests/config.ts";
-import { type GuestId, readConfigFiles } from "./guests/guest.ts";
 import { readBlock } from "./hosts-file.ts";
-import { sameName } from "./types.ts";
 
 interface KnownNode {
   readonly name: string;

@@ -1,6 +1,6 @@
 import { describe, expect, test } from "bun:test";
 import fc from "fast-check";
-import { editHosts, type HostsEntry, resolveIn, withoutBlock } from "../../../src/pve/hosts-file.ts";
+import { editHosts, type HostsEntry, resolveIn, withoutBlock } from "../../../src/model/hosts-file.ts";
 
 const own: HostsEntry = { address: "100.64.0.6", name: "pve3", dnsName: "pve3.tail1234.ts.net" };
 const installer = "127.0.0.1 localhost.localdomain localhost\n192.168.1.20 pve3.example.lan pve3\n";

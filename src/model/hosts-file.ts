@@ -1,8 +1,8 @@
 import { isIPv4 } from "node:net";
 import { UserError } from "../errors.ts";
 import { trimEnd, unix } from "../host/unix-text.ts";
-import { type Rename, renamedHostname } from "./node-references.ts";
-import { type ClusterNode, sameName } from "./types.ts";
+import { type Rename, renamedHostname } from "../pve/node-references.ts";
+import { type ClusterNode, sameName } from "../pve/types.ts";
 
 /** A name and the address it must resolve to. */
 export interface HostsEntry {
