@@ -13,7 +13,7 @@ import {
   readOnlyFlags,
 } from "../src/cli/command.ts";
 import { TOPICS, titleOf } from "../src/commands/help.ts";
-import { EXIT_STATUS, EXPLAINED_ERRORS } from "../src/commands/help-errors.ts";
+import { EXIT_STATUS, EXPLAINED_ERRORS } from "../src/error-codes.ts";
 import { SETTINGS } from "../src/model/settings/keys.ts";
 import { COMMANDS, makeProgram } from "../src/program.ts";
 import { SWITCHES } from "../src/settings/switches.ts";

@@ -49,10 +49,10 @@ import zfs from "../../docs/zfs.md" with { type: "text" };
 import security from "../../SECURITY.md" with { type: "text" };
 import { defineCommand, readOnlyFlags } from "../cli/command.ts";
 import { envelope } from "../cli/report-error.ts";
+import { EXIT_STATUS, EXPLAINED_ERRORS } from "../error-codes.ts";
 import { UserError } from "../errors.ts";
 import { wrap } from "../format.ts";
 import { plain } from "../host/log.ts";
-import { EXIT_STATUS, EXPLAINED_ERRORS } from "./help-errors.ts";
 import { SYNONYMS } from "./help-synonyms.ts";
 
 type Pages = Readonly<Record<string, string>>;

@@ -16,7 +16,15 @@ const FEATURES = [
   "links/",
 ];
 const GROUND = ["model/", "pve/", "storage/", "tailnet/", "host/"];
-const BASICS = ["errors.ts", "format.ts", "diff.ts", "command-spans.ts", "ip.ts", "version.ts"];
+const BASICS = [
+  "errors.ts",
+  "error-codes.ts",
+  "format.ts",
+  "diff.ts",
+  "command-spans.ts",
+  "ip.ts",
+  "version.ts",
+];
 /** A part of src/ imports only itself and the parts after it (docs/contributing.md#architecture). */
 const ORDER = [...COMMANDS, ...FEATURES, ...GROUND, ...BASICS].map((part) => `src/${part}`);
 
@@ -37,7 +45,7 @@ test("a feature uses another feature only through its entry file", () => {
 
 test("no command imports another command", () => {
   const isCommand = (path: string) => partOf(path) === "src/commands/";
-  // A long command may be split into files such as help.ts and help-errors.ts.
+  // A long command may be split into files such as help.ts and help-synonyms.ts.
   const nameOf = (path: string) => basename(path).split(/[-.]/)[0];
   expect(
     edges((file, target) => isCommand(file) && isCommand(target) && nameOf(file) !== nameOf(target)),

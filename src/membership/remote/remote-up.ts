@@ -1,5 +1,6 @@
 import { z } from "zod";
-import { ERROR_CODES, type ErrorCode, UserError } from "../../errors.ts";
+import { ERROR_CODES } from "../../error-codes.ts";
+import { type ErrorCode, UserError } from "../../errors.ts";
 import { lastLines } from "../../format.ts";
 import { clock } from "../../host/clock.ts";
 import type { Argv, Host } from "../../host/host.ts";

@@ -1,7 +1,7 @@
 import { describe, expect, test } from "bun:test";
 import { lookUp, MOVED, pageOf, readable, TOPICS } from "../../../src/commands/help.ts";
-import { EXPLAINED_ERRORS } from "../../../src/commands/help-errors.ts";
 import { SYNONYMS } from "../../../src/commands/help-synonyms.ts";
+import { EXPLAINED_ERRORS } from "../../../src/error-codes.ts";
 import { COMMANDS } from "../../../src/program.ts";
 
 describe("a page in the terminal", () => {
@@ -62,6 +62,7 @@ describe("tailmox help WORD", () => {
       /^E_UDP_FILTERED: .*UDP.*\nExit code 4: .*\nMore: tailmox help ports$/,
     );
     expect(EXPLAINED_ERRORS.filter(({ topic }) => !(topic in TOPICS))).toEqual([]);
+    expect(new Set(EXPLAINED_ERRORS.map(({ code }) => code)).size).toBe(EXPLAINED_ERRORS.length);
   });
 
   test("lists the pages and sections that mention any other word", () => {
