@@ -14,7 +14,7 @@ import { VERSION } from "../version.ts";
 import type { changeFlags, Given, readOnlyFlags } from "./command.ts";
 import { guideOnTerminal } from "./guide.ts";
 import { askOnTerminal, watchTerminal } from "./prompt.ts";
-import { envelope, errorEnvelope, errorLines, reportError } from "./report-error.ts";
+import { assertRoot, envelope, errorEnvelope, errorLines, reportError } from "./report-error.ts";
 import { type RunRecorder, readApply, recordRun } from "./run-record.ts";
 import { makeScreen, NOWHERE, type Output, type Screen, silentScreen } from "./screen.ts";
 
@@ -57,7 +57,7 @@ export interface Done {
 /**
  * Runs a command that changes something, and returns its exit status. It opens the journal, defers Ctrl-C to the end of
  * a step, and allows one run per host. At its first change the run detaches from its terminal, so that it finishes even
- * if that is closed, and `tailmox attach` can follow it (docs/decisions.md#closed-terminals).
+ * if that is closed, and `tailmox attach` can follow it (docs/decisions.md#closed-terminals). Throws E_NOT_ROOT.
  */
 export async function changeHere(
   command: string,
@@ -65,6 +65,7 @@ export async function changeHere(
   work: (context: CommandContext) => Promise<Done>,
   { isTailnetOnly = false, stream = process.stdout }: ChangeScope = {},
 ): Promise<number> {
+  if (!isTailnetOnly) assertRoot();
   const terminal = watchTerminal();
   const recorder = recordRun(command);
   const shownSoFar: Shown = { done: [], plans: [], warnings: [] };

@@ -2,7 +2,6 @@ import { isIPv4 } from "node:net";
 import { z } from "zod";
 import { changeFlags, defineCommand } from "../cli/command.ts";
 import { duration } from "../cli/flags.ts";
-import { assertRoot } from "../cli/report-error.ts";
 import { changeHere, DRY_RUN } from "../cli/run.ts";
 import { tagFlag } from "../cli/tailnet-flags.ts";
 import { UserError } from "../errors.ts";
@@ -55,7 +54,6 @@ Examples:
     const { peer, fingerprint, tag, wait: waitMs, yes, dryRun } = flags;
     // A tagged host can claim any name, but the tunnel proves its address, and a login proves its key.
     if (yes && fingerprint === undefined && !isIPv4(peer ?? "")) throw unproven(peer);
-    assertRoot();
     return changeHere("tailmox admit", flags, async (context) => {
       const options = { tag, peer, fingerprint, waitMs, yes, dryRun, version: VERSION };
       const result = await admit(context.host, options, context);

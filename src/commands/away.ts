@@ -1,5 +1,4 @@
 import { changeFlags, defineCommand, type Given } from "../cli/command.ts";
-import { assertRoot } from "../cli/report-error.ts";
 import { changeHere, DRY_RUN } from "../cli/run.ts";
 import { type PlannedAbsenceResult, setPlannedAbsence } from "../membership/planned-absence.ts";
 import { openCluster } from "../model/cluster.ts";
@@ -43,7 +42,6 @@ function mark(
   flags: Given<typeof changeFlags>,
   nodes: readonly string[],
 ): Promise<number> {
-  assertRoot();
   return changeHere(`tailmox ${command}`, flags, async (context) => {
     const options = { ...flags, nodes, undo: command === "back" };
     const result = await setPlannedAbsence(openCluster(context.host), options, context);

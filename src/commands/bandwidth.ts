@@ -107,7 +107,6 @@ Examples:
   tailmox bandwidth apply --dry-run
   tailmox bandwidth apply`,
   async run(flags) {
-    assertRoot();
     return changeBandwidth("apply", flags, undefined, async (cluster, facts, ui) => {
       const result = await applyShaping(cluster, facts, flags, ui);
       return { outcome: result.outcome, result, lines: ["", ...appliedLines(result)] };
@@ -127,7 +126,6 @@ stop traffic shaping on one node by hand, run these commands there:
 Examples:
   tailmox bandwidth undo`,
   async run(flags) {
-    assertRoot();
     return changeBandwidth("undo", flags, undefined, async (cluster, facts, ui) => {
       const outcome = await undoShaping(cluster, facts, flags, ui);
       if (outcome === "dry run") return dryRun();

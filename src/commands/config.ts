@@ -73,7 +73,6 @@ Examples:
 });
 
 function change(flags: Given<typeof changeFlags>, typed: string, given: string | undefined): Promise<number> {
-  assertRoot();
   return changeHere(`tailmox config ${given === undefined ? "unset" : "set"}`, flags, async (context) => {
     const cluster = await openOwnCluster(context);
     // `site.SITE` renames a whole site.

@@ -1,7 +1,6 @@
 import { typedCommand } from "../cli/argv.ts";
 import { changeFlags, defineCommand } from "../cli/command.ts";
 import { riskFlag } from "../cli/flags.ts";
-import { assertRoot } from "../cli/report-error.ts";
 import { changeHere, DRY_RUN, openOwnCluster } from "../cli/run.ts";
 import { UserError } from "../errors.ts";
 import { formatGuests, wrap } from "../format.ts";
@@ -56,7 +55,6 @@ Examples:
   tailmox failback 100 104
   tailmox failback 104 --undo`,
   async run(flags, args) {
-    assertRoot();
     return changeHere("tailmox failback", flags, async (context) => {
       const cluster = await openOwnCluster(context);
       const options = {

@@ -33,7 +33,6 @@ Examples:
   tailmox guest ${action} 104
   tailmox guest ${action} dns heating --yes`,
     run(flags, guests) {
-      assertRoot();
       return changeHere(`tailmox guest ${action}`, flags, async (context) => {
         const cluster = await openOwnCluster(context);
         const result = await powerGuests(cluster, { ...flags, action, guests }, context);

@@ -1,6 +1,5 @@
 import { changeFlags, defineCommand } from "../cli/command.ts";
 import { riskFlag } from "../cli/flags.ts";
-import { assertRoot } from "../cli/report-error.ts";
 import { changeHere, DRY_RUN } from "../cli/run.ts";
 import { type LeaveResult, leaveCluster } from "../membership/leave/leave.ts";
 import { openCluster } from "../model/cluster.ts";
@@ -35,7 +34,6 @@ Examples:
   tailmox leave --accept-risk no-contact
       on a node that was removed while it was off, and is now running again`,
   async run(flags) {
-    assertRoot();
     return changeHere("tailmox leave", flags, async (context) => {
       const options = { ...flags, acceptRisks: flags.acceptRisk };
       const result = await leaveCluster(openCluster(context.host), options, context);

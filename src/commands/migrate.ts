@@ -2,7 +2,6 @@ import { z } from "zod";
 import { typedCommand } from "../cli/argv.ts";
 import { changeFlags, defineCommand } from "../cli/command.ts";
 import { bridgePairs, riskFlag } from "../cli/flags.ts";
-import { assertRoot } from "../cli/report-error.ts";
 import { type CommandContext, changeHere, type Done, DRY_RUN, openOwnCluster } from "../cli/run.ts";
 import { afterChanges, UserError } from "../errors.ts";
 import { formatGuests } from "../format.ts";
@@ -69,7 +68,6 @@ Examples:
         fix: "tailmox migrate --help",
       });
     }
-    assertRoot();
     return changeHere("tailmox migrate", flags, async (context) => {
       const { host } = context;
       const request = {

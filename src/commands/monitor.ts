@@ -57,7 +57,6 @@ Examples:
   tailmox monitor on --heartbeat https://hc-ping.com/UUID
   tailmox monitor on --after 10m`,
   async run(flags) {
-    assertRoot();
     return changeHere("tailmox monitor on", flags, async ({ host, screen, journal, ask }) => {
       const heartbeat = await checkedHeartbeat(flags);
       const hooks =
@@ -171,7 +170,6 @@ Examples:
   tailmox monitor off
   tailmox monitor off --purge`,
   async run(flags) {
-    assertRoot();
     return changeHere("tailmox monitor off", flags, async ({ host, screen, journal, ask }) => {
       const { steps, warnings } = await planMonitorOff(openCluster(host), flags);
       const lines = warningLines(warnings);

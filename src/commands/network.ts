@@ -55,7 +55,6 @@ Examples:
       VLAN 20 of pve1's bridge vmbr0 has the gateway 192.168.20.1`,
   async run(flags) {
     const given = flags.lan.map(parseGivenLan);
-    assertRoot();
     return changeHere("tailmox network enable", flags, async (context) => {
       const lans = await Promise.all(
         given.map(async (lan) => ({ ...lan, node: await resolveNode(context.host, lan.node) })),
@@ -109,7 +108,6 @@ Examples:
     const { address, bridge, home } = flags;
     if (home === (address !== undefined)) throw usage("give either --address or --home");
     if (!home && bridge !== undefined) throw usage("--bridge needs --home");
-    assertRoot();
     return changeHere("tailmox network set", flags, async (context) => {
       const cluster = await openOwnCluster(context);
       const options = { ...flags, guest: await resolveGuest(cluster.here, guest), command: typedCommand() };
@@ -133,7 +131,6 @@ Examples:
   tailmox network disable --dry-run
   tailmox network disable`,
   async run(flags) {
-    assertRoot();
     return changeHere("tailmox network disable", flags, async (context) =>
       done(await disableNetwork(await openOwnCluster(context), flags, context), disabledLines),
     );

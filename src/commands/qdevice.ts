@@ -57,7 +57,6 @@ Examples:
   tailmox qdevice remove --dry-run
   tailmox qdevice remove`,
   async run(flags) {
-    assertRoot();
     return changeHere("tailmox qdevice remove", flags, async (context) =>
       closing(await removeQdeviceHere(openCluster(context.host), flags, context)),
     );

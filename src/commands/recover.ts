@@ -1,8 +1,7 @@
 import { z } from "zod";
 import { changeFlags, defineCommand } from "../cli/command.ts";
 import { riskFlag } from "../cli/flags.ts";
-import { assertRoot } from "../cli/report-error.ts";
-import { changeHere } from "../cli/run.ts";
+import { changeHere, DRY_RUN } from "../cli/run.ts";
 import { UserError } from "../errors.ts";
 import { counted } from "../format.ts";
 import { dismissSetAside, putBackSetAside } from "../guests/after-split/set-aside-changes.ts";
@@ -91,11 +90,9 @@ Examples:
         fix: "run tailmox recover once for each",
       });
     }
-    assertRoot();
-    return changeHere("tailmox recover", flags, async ({ host, screen, journal, ask }) => {
+    return changeHere("tailmox recover", flags, async (ui) => {
       const options = { ...flags, acceptRisks: flags.acceptRisk };
-      const cluster = openCluster(host);
-      const ui = { progress: screen, ask, journal };
+      const cluster = openCluster(ui.host);
       if (flags.renumber !== undefined) {
         const result = await renumberDuplicate(
           cluster,
@@ -122,16 +119,18 @@ Examples:
   },
 });
 
-const DRY_RUN = ["", "Dry run: nothing was changed."];
-
 function reported(result: { readonly outcome: string }, message: string) {
   const { outcome } = result;
-  return { outcome, result, lines: outcome === "dry run" ? DRY_RUN : ["", message, "Next: tailmox doctor"] };
+  return {
+    outcome,
+    result,
+    lines: outcome === "dry run" ? ["", DRY_RUN] : ["", message, "Next: tailmox doctor"],
+  };
 }
 
 function closing(result: RecoverResult): string[] {
   const { outcome, living, yielding, joined, putBack, aside, copies } = result;
-  if (outcome === "dry run") return DRY_RUN;
+  if (outcome === "dry run") return ["", DRY_RUN];
   const kept = living.join(" and ");
   if (yielding.length === 0) {
     return [

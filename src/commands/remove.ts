@@ -1,6 +1,5 @@
 import { changeFlags, defineCommand } from "../cli/command.ts";
 import { riskFlag } from "../cli/flags.ts";
-import { assertRoot } from "../cli/report-error.ts";
 import { changeHere, DRY_RUN } from "../cli/run.ts";
 import { apiFlags, planeIfGiven } from "../cli/tailnet-flags.ts";
 import { type RemoveResult, removeFromCluster } from "../membership/remove/remove.ts";
@@ -48,7 +47,6 @@ Examples:
   tailmox remove pve2 --accept-risk node-is-off
       in a two-node cluster, after confirming that pve2 is powered off`,
   async run(flags, [node = ""]) {
-    assertRoot();
     return changeHere("tailmox remove", flags, async (context) => {
       const plane = await planeIfGiven(flags, context.screen.say, context.journal);
       const options = { ...flags, node, acceptRisks: flags.acceptRisk, plane };

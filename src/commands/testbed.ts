@@ -106,7 +106,6 @@ Examples:
   tailmox testbed create --template 9000 --prefix lab --vmid 201 --dry-run`,
   async run(flags) {
     assertSource(flags);
-    assertRoot();
     return changeTestbed("create", flags, async (hypervisor, context) => {
       const options = {
         ...flags,
@@ -180,7 +179,6 @@ Examples:
   tailmox testbed revert tailmox-test2 --snapshot staged`,
   async run(flags, wanted) {
     if (flags.snapshot !== undefined) assertSnapshotName(flags.snapshot);
-    assertRoot();
     return changeTestbed("revert", flags, async (hypervisor, context) => {
       const options = {
         ...flags,
@@ -217,7 +215,6 @@ const destroyCommand = defineCommand({
   tailmox testbed destroy
   tailmox testbed destroy tailmox-test3 --yes --credentials token`,
   async run(flags, wanted) {
-    assertRoot();
     return changeTestbed("destroy", flags, async (hypervisor, context) => {
       const plane = await planeIfGiven(flags, context.screen.note, context.journal);
       const result = await destroyTestbed(hypervisor, { ...flags, wanted, plane }, context);
@@ -248,7 +245,6 @@ function powerCommand(name: "start" | "stop", summary: string) {
   tailmox testbed start
   tailmox testbed stop tailmox-test3 --yes`,
     async run(flags, wanted) {
-      assertRoot();
       return changeTestbed(name, flags, async (hypervisor, context) => {
         const options = { ...flags, to, wanted, bootMs: flags.bootTimeout } as const;
         const result = await switchTestbed(hypervisor, options, context);

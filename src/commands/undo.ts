@@ -1,6 +1,5 @@
 import { changeFlags, defineCommand } from "../cli/command.ts";
 import { newHostname, riskFlag } from "../cli/flags.ts";
-import { assertRoot } from "../cli/report-error.ts";
 import { changeHere, DRY_RUN } from "../cli/run.ts";
 import { RISKS } from "../membership/up/types.ts";
 import { type UndoResult, undo } from "../membership/up/undo.ts";
@@ -31,7 +30,6 @@ Examples:
   tailmox undo
   tailmox undo --tailscale`,
   async run(flags) {
-    assertRoot();
     return changeHere("tailmox undo", flags, async (context) => {
       const options = { ...flags, acceptRisks: flags.acceptRisk };
       const result = await undo(context.host, options, context);

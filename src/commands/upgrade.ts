@@ -2,7 +2,6 @@ import { z } from "zod";
 import { typedCommand } from "../cli/argv.ts";
 import { changeFlags, defineCommand } from "../cli/command.ts";
 import { duration, riskFlag } from "../cli/flags.ts";
-import { assertRoot } from "../cli/report-error.ts";
 import { changeHere, DRY_RUN, openOwnCluster } from "../cli/run.ts";
 import { UserError } from "../errors.ts";
 import { wrap } from "../format.ts";
@@ -69,7 +68,6 @@ Examples:
         fix: "tailmox upgrade --tailmox-only",
       });
     }
-    assertRoot();
     return changeHere("tailmox upgrade", flags, async (context) => {
       const cluster = await openOwnCluster(context);
       const move = await resolveGuests(cluster.here, flags.move);
