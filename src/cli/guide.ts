@@ -5,17 +5,10 @@ import { counted } from "../format.ts";
 import { clock } from "../host/clock.ts";
 import { redact } from "../host/log.ts";
 import type { Guide } from "../host/ui.ts";
-
-type Prompts = typeof import("@clack/prompts");
-
-/** Runs a prompt, and returns undefined if the terminal is closed meanwhile. */
-type Watch = <T>(question: string, ask: () => Promise<T>) => Promise<T | undefined>;
+import type { Prompt, Watch } from "./prompt.ts";
 
 export function guideOnTerminal(watch: Watch): Guide {
-  const ask = async <T>(
-    question: string,
-    prompt: (prompts: Prompts, message: string) => Promise<T | symbol>,
-  ) => {
+  const ask = async <T>(question: string, prompt: Prompt<T>) => {
     const prompts = await import("@clack/prompts");
     const answer = await watch(question, async () => {
       await discardTypedAhead();

@@ -2,28 +2,33 @@ import { redact } from "../host/log.ts";
 import type { Ask } from "../host/ui.ts";
 import type { Output } from "./screen.ts";
 
-/** Returns undefined if there is no terminal to ask on. */
-export function askOnTerminal(): Ask | undefined {
+/** Runs a prompt, and returns undefined if the terminal is closed meanwhile. */
+export type Watch = <T>(question: string, ask: () => Promise<T>) => Promise<T | undefined>;
+
+/** A question in terms of the library, which returns a symbol if the user cancels it. */
+export type Prompt<T> = (prompts: typeof import("@clack/prompts"), message: string) => Promise<T | symbol>;
+
+/** Returns undefined if there is no terminal to ask on. A question that gets no answer is answered with No. */
+export function askOnTerminal(watch: Watch = (_, ask) => ask()): Ask | undefined {
   if (!process.stdin.isTTY || !process.stdout.isTTY) return undefined;
+  const ask = async <T>(question: string, prompt: Prompt<T>) => {
+    const answer = await watch(question, async () =>
+      prompt(await import("@clack/prompts"), redact(question)),
+    );
+    return typeof answer === "symbol" ? undefined : answer;
+  };
   return {
-    async goOn(question) {
-      const { confirm } = await import("@clack/prompts");
-      return (await confirm({ message: redact(question), initialValue: false })) === true;
+    goOn: async (question) =>
+      (await ask<boolean>(question, ({ confirm }, message) => confirm({ message, initialValue: false }))) ===
+      true,
+    typedYes: async (question) =>
+      (await ask<string>(question, ({ text }, message) => text({ message }))) === "yes",
+    choose(question, from) {
+      const options = from.map((value) => ({ value }));
+      return ask<string>(question, ({ select }, message) => select({ message, options }));
     },
-    async typedYes(question) {
-      const { text } = await import("@clack/prompts");
-      return (await text({ message: redact(question) })) === "yes";
-    },
-    async choose(question, from) {
-      const { select } = await import("@clack/prompts");
-      const answer = await select({ message: redact(question), options: from.map((value) => ({ value })) });
-      return typeof answer === "string" ? answer : undefined;
-    },
-    async password(question) {
-      const { password } = await import("@clack/prompts");
-      const answer = await password({ message: redact(question) });
-      return typeof answer === "string" && answer !== "" ? answer : undefined;
-    },
+    password: async (question) =>
+      (await ask<string>(question, ({ password }, message) => password({ message }))) || undefined,
   };
 }
 
@@ -32,12 +37,8 @@ interface Terminal {
   readonly isGone: boolean;
   /** Wraps a stream so that output is dropped once the terminal is gone. */
   output(stream: NodeJS.WriteStream): Output;
-  /**
-   * Wraps the prompts so that each is passed to `onQuestion` first, and is answered with No once the terminal is gone.
-   */
-  asking(ask: Ask | undefined, onQuestion: (question: string) => void): Ask | undefined;
-  /** Returns undefined once the terminal is gone. */
-  unlessGone<T>(ask: () => Promise<T>): Promise<T | undefined>;
+  /** Passes each question to `onQuestion`, and stops waiting for its answer once the terminal is gone. */
+  watch(onQuestion: (question: string) => void): Watch;
 }
 
 /**
@@ -59,18 +60,12 @@ export function watchTerminal(): Terminal {
     console.error(error);
     process.exit(1);
   });
-  const unlessGone = <T>(ask: () => Promise<T>) => {
-    process.stdin.off("end", hangUp).once("end", hangUp);
-    return Promise.race([ask(), gone.then(() => undefined)]);
-  };
-  const orNo =
-    <T>(no: T, ask: (question: string) => Promise<T>, onQuestion: (question: string) => void) =>
-    async (question: string) => {
-      onQuestion(question);
-      return (await unlessGone(() => ask(question))) ?? no;
-    };
   return {
-    unlessGone,
+    watch: (onQuestion) => (question, ask) => {
+      onQuestion(question);
+      process.stdin.off("end", hangUp).once("end", hangUp);
+      return Promise.race([ask(), gone.then(() => undefined)]);
+    },
     get isGone() {
       return isGone;
     },
@@ -81,13 +76,5 @@ export function watchTerminal(): Terminal {
       },
       write: (text) => !isGone && stream.write(text),
     }),
-    asking: (ask, onQuestion) =>
-      ask && {
-        goOn: orNo(false, ask.goOn, onQuestion),
-        typedYes: orNo(false, ask.typedYes, onQuestion),
-        choose: (question, from) =>
-          orNo<string | undefined>(undefined, (asked) => ask.choose(asked, from), onQuestion)(question),
-        password: orNo<string | undefined>(undefined, ask.password, onQuestion),
-      },
   };
 }

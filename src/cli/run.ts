@@ -100,28 +100,11 @@ export async function changeHere(
       await waitForSettings(screen);
       await untilTestsGiveWay(openCluster(host), screen);
     }
-    const onQuestion = (question: string) => void recorder.output.write(redact(`  ?   ${question}\n`));
-    const ask = flags.json ? undefined : terminal.asking(askOnTerminal(), onQuestion);
-    const {
-      outcome,
-      result,
-      lines,
-      failure,
-      exitCode = 0,
-    } = await work({
-      host,
-      gate,
-      journal,
-      screen,
-      progress: screen,
-      ask,
-      guide:
-        ask &&
-        guideOnTerminal((question, asking) => {
-          onQuestion(question);
-          return terminal.unlessGone(asking);
-        }),
-    });
+    const watch = terminal.watch((question) => recorder.output.write(redact(`  ?   ${question}\n`)));
+    const ask = flags.json ? undefined : askOnTerminal(watch);
+    const guide = ask && guideOnTerminal(watch);
+    const context = { host, gate, journal, screen, progress: screen, ask, guide };
+    const { outcome, result, lines, failure, exitCode = 0 } = await work(context);
     journal.write({ event: "end", outcome });
     for (const line of lines) screen.say(line);
     if (failure) {

@@ -2,7 +2,7 @@ import { renderUnicodeCompact } from "uqr";
 import { wrap } from "../format.ts";
 import { clock } from "../host/clock.ts";
 import { redact } from "../host/log.ts";
-import type { Phase, Progress, Together } from "../host/ui.ts";
+import { type Phase, type Progress, SILENT_PHASE, type Together } from "../host/ui.ts";
 
 export interface Screen extends Progress, Together {
   /** Prints a line as it is. */
@@ -23,73 +23,47 @@ export function makeScreen(stream: Output, transcript?: Output): Screen {
     stream.write(text);
     transcript?.write(text);
   };
-  const begin = (head: string, first: string, form: Form) => {
-    const row: Row = { head, message: first, since: clock.monotonic() };
-    pending?.live.stop();
-    const record = (message: string) => transcript?.write(statusText(head, message));
-    record(first);
-    const current: Pending = {
-      live: startLive(stream, () => [row]),
-      end(mark, message = row.message) {
-        current.live.stop();
-        if (pending === current) pending = undefined;
-        print(form(head, mark, message, secondsOf(row)));
-      },
-    };
-    pending = current;
-    return {
-      update(message: string) {
-        if (message !== row.message) record(message);
-        row.message = message;
-        current.live.draw();
-      },
-      ok: (message: string) => current.end("ok", message),
-      absent: (message: string) => current.end("--", message),
-      warn: (message: string) => current.end("!!", message),
-      pause: () => current.live.stop(),
-    };
-  };
-  const together: Together["together"] = (names, status) => {
-    const width = Math.max(NAME_WIDTH, ...names.map((name) => name.length + 2));
-    const since = clock.monotonic();
-    const rows = names.map((name): Row => ({ head: `  ${name.padEnd(width)}`, message: status, since }));
+  /** Starts a line for each head. They are drawn together, and each is printed for good when it ends. */
+  const begin = (heads: readonly string[], status: string, form: Form): Phase[] => {
+    const rows = heads.map((head): Row => ({ head, message: status, since: clock.monotonic() }));
     const open = new Set(rows);
     pending?.live.stop();
+    for (const { head } of rows) transcript?.write(statusText(head, status));
     const live = startLive(stream, () => [...open]);
     const end = (row: Row, mark: string, message: string) => {
-      if (!open.delete(row)) return;
+      open.delete(row);
       if (open.size === 0) {
         live.stop();
-        if (pending === current) pending = undefined;
+        if (pending?.live === live) pending = undefined;
       }
-      print(phaseLines(row.head, mark, message, secondsOf(row)));
+      print(form(row.head, mark, message, secondsOf(row)));
       if (open.size > 0) live.draw();
     };
-    const current: Pending = {
-      live,
-      end: (mark) => {
-        for (const row of rows) end(row, mark, row.message);
-      },
+    const fail = () => {
+      for (const row of open) end(row, "!!", row.message);
     };
-    pending = current;
-    return rows.map(
-      (row): Phase => ({
-        update(message) {
-          row.message = message;
-          if (open.has(row)) live.draw();
-        },
-        ok: (message) => end(row, "ok", message),
-        absent: (message) => end(row, "--", message),
-        warn: (message) => end(row, "!!", message),
-        pause: () => live.stop(),
-      }),
-    );
+    pending = { live, fail };
+    return rows.map((row) => ({
+      update(message) {
+        if (message !== row.message) transcript?.write(statusText(row.head, message));
+        row.message = message;
+        if (open.has(row)) live.draw();
+      },
+      ok: (message) => end(row, "ok", message),
+      absent: (message) => end(row, "--", message),
+      warn: (message) => end(row, "!!", message),
+      pause: () => live.stop(),
+    }));
   };
   return {
-    together,
-    phase: (name, status) => begin(`  ${name.padEnd(NAME_WIDTH)}`, status, phaseLines),
+    together(names, status) {
+      const width = Math.max(NAME_WIDTH, ...names.map((name) => name.length + 2));
+      const heads = names.map((name) => `  ${name.padEnd(width)}`);
+      return begin(heads, status, phaseLines);
+    },
+    phase: (name, status) => begin([`  ${name.padEnd(NAME_WIDTH)}`], status, phaseLines)[0] ?? SILENT_PHASE,
     step(count, name, usually) {
-      const shown = begin(`  ${count}  `, `${name} (${usually})`, stepLines);
+      const [shown = SILENT_PHASE] = begin([`  ${count}  `], `${name} (${usually})`, stepLines);
       return {
         update: (message) => shown.update(`${name}: ${message} (${usually})`),
         ok: (result) => shown.ok(`${name}: ${result}`),
@@ -110,7 +84,7 @@ export function makeScreen(stream: Output, transcript?: Output): Screen {
       ]);
     },
     say: (line) => print([line]),
-    fail: () => pending?.end("!!"),
+    fail: () => pending?.fail(),
   };
 }
 
@@ -124,8 +98,8 @@ export const silentScreen: Screen = {
 
 interface Pending {
   readonly live: Live;
-  /** Without a message, the line keeps its last status. */
-  end(mark: string, message?: string): void;
+  /** Ends the lines that are still open with their last status. */
+  fail(): void;
 }
 
 /** A line that is in progress. */
