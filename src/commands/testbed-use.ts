@@ -40,8 +40,7 @@ const statusCommand = defineCommand({
   help: TESTBED_HELP,
   async run({ json }) {
     assertRoot();
-    const carrier = localTransport("this host");
-    const hypervisor = await openTestbedHost(openHost(carrier, closedGate, noJournal), carrier);
+    const hypervisor = await openTestbedHost(openHost(localTransport("this host"), closedGate, noJournal));
     const result = await testbedStatus(hypervisor);
     if (result.vms.length === 0 && !json) throw noTestbed();
     printResult(json, result, statusLines(result));
@@ -105,10 +104,11 @@ Examples:
   tailmox testbed run --on tailmox-test1 -- journalctl -u corosync -n 20`,
   async run(flags, [program = "", ...args]) {
     assertRoot();
-    const carrier = localTransport("this host");
     const journal = readOnlyJournal(flags);
     stopBetweenChanges((line) => console.error(line));
-    const hypervisor = await openTestbedHost(openHost(carrier, openGate(journal), journal), carrier);
+    const hypervisor = await openTestbedHost(
+      openHost(localTransport("this host"), openGate(journal), journal),
+    );
     const asked = { wanted: flags.on, argv: [program, ...args] as const, timeoutMs: flags.timeout };
     const results = await runInside(hypervisor, asked, (result) => {
       if (!flags.json) process.stdout.write(plain(insideText(result)));
@@ -133,8 +133,9 @@ const sshCommand = defineCommand({
   tailmox testbed ssh tailmox-test1 -- tail /var/log/tailmox.log`,
   async run(_, [name = "", ...args]) {
     assertRoot();
-    const carrier = localTransport("this host");
-    const hypervisor = await openTestbedHost(openHost(carrier, openGate(noJournal), noJournal), carrier);
+    const hypervisor = await openTestbedHost(
+      openHost(localTransport("this host"), openGate(noJournal), noJournal),
+    );
     const { vms } = await readTestbed(hypervisor.host, hypervisor.node);
     const [vm] = chooseVms(vms, [name]);
     const guest = vm && (await tryGuest(hypervisor, vm));

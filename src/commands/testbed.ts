@@ -9,7 +9,6 @@ import { apiFlags, planeIfGiven, tagName } from "../cli/tailnet-flags.ts";
 import { UserError } from "../errors.ts";
 import { alignColumns, counted } from "../format.ts";
 import type { Reader } from "../host/host.ts";
-import { localTransport } from "../host/local.ts";
 import { type Program, programAt } from "../host/program.ts";
 import { ownProgram } from "../host/run.ts";
 import { resolveGuest } from "../model/names.ts";
@@ -376,6 +375,6 @@ function changeTestbed(
   work: (hypervisor: TestbedHost, context: CommandContext) => Promise<Done>,
 ): Promise<number> {
   return changeHere(`tailmox testbed ${command}`, flags, async (context) =>
-    work(await openTestbedHost(context.host, localTransport("this host")), context),
+    work(await openTestbedHost(context.host), context),
   );
 }

@@ -23,7 +23,7 @@ interface SshEndpoint {
 
 /** Tries the guest agent and then SSH, for about 25 s at most. Returns undefined if neither responds. */
 export async function tryGuest(hypervisor: TestbedHost, vm: TestVm): Promise<Guest | undefined> {
-  const agent = hypervisor.host.other(agentTransport(vm.name, vm.vmid, hypervisor.carrier));
+  const agent = hypervisor.host.beyond((outer) => agentTransport(vm.name, vm.vmid, outer));
   if ((await agent.run(["true"], { timeoutMs: 5_000 })).exitCode === 0)
     return { vm, by: "agent", inside: agent };
   const endpoint = await endpointByNeighbours(hypervisor, vm);

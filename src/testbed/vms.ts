@@ -1,6 +1,6 @@
 import { z } from "zod";
 import { UserError } from "../errors.ts";
-import type { Host, Reader, Writer } from "../host/host.ts";
+import type { Host, Reader } from "../host/host.ts";
 import { parseJson } from "../host/json.ts";
 import { isGuestCalled } from "../model/names.ts";
 import {
@@ -259,12 +259,10 @@ export interface TestbedHost {
   readonly host: Host;
   readonly node: string;
   readonly pve: string;
-  /** Runs `qm guest exec` on this host. It is wrapped in `host.other`, so changes still pass the gate. */
-  readonly carrier: Writer;
 }
 
 /** Throws E_NOT_PVE on a host without Proxmox VE. */
-export async function openTestbedHost(host: Host, carrier: Writer): Promise<TestbedHost> {
+export async function openTestbedHost(host: Host): Promise<TestbedHost> {
   const node = await readLocalNode(host);
-  return { host, node: node.name, pve: node.pve.version, carrier };
+  return { host, node: node.name, pve: node.pve.version };
 }

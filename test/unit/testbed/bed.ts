@@ -29,7 +29,7 @@ const WISHES: CreateRequest = {
 
 export async function groundOf(fake: FakeProxmox, dryRun = false) {
   const host = openHost(fake.carrier, dryRun ? closedGate : openGate(noJournal), noJournal);
-  return openTestbedHost(host, fake.carrier);
+  return openTestbedHost(host);
 }
 
 export async function create(fake: FakeProxmox, options: Partial<CreateRequest> = {}) {

@@ -145,7 +145,7 @@ test("a host without Proxmox is refused", async () => {
   };
   const carrier: Writer = { ...fake.carrier, run: async (argv) => ({ ...missing, argv }) };
   const host = openHost(carrier, closedGate, noJournal);
-  expect(await openTestbedHost(host, carrier).catch((error: unknown) => error)).toMatchObject({
+  expect(await openTestbedHost(host).catch((error: unknown) => error)).toMatchObject({
     code: "E_NOT_PVE",
   });
 });

@@ -36,7 +36,7 @@ describe.each(RELEASES)("guests of %s", (release) => {
   test("a template is read with the size of its disks", async () => {
     const carrier = { ...host, write: never, remove: never };
     const onlyLooking = openHost(carrier, closedGate, noJournal);
-    const testbed = { host: onlyLooking, node: "pve3", pve: release, carrier, ssh: never };
+    const testbed = { host: onlyLooking, node: "pve3", pve: release };
     const facts = await readCreateFacts(testbed, { template: 103, image: undefined });
     expect([...facts.taken].toSorted()).toEqual([100, 101, 103]);
     expect(facts.template).toMatchObject({ vmid: 103, template: true, canLink: true });
