@@ -12,15 +12,11 @@ export interface ClockSkew {
  * Reads the time from an HTTPS server without logging in, or returns undefined. It never throws. The error is half a
  * second, because HTTP dates have whole seconds, plus half of the request's duration.
  */
-export async function askWebClock(
-  address: string,
-  port: number,
-  timeoutMs = 4_000,
-): Promise<ClockSkew | undefined> {
+export async function askWebClock(address: string, port: number): Promise<ClockSkew | undefined> {
   const sent = clock.now();
   const answer = await fetch(`https://${address}:${port}/`, {
     redirect: "manual",
-    signal: AbortSignal.timeout(timeoutMs),
+    signal: AbortSignal.timeout(4_000),
     // The tunnel has authenticated the server, and the certificate is from Proxmox's own CA.
     tls: { rejectUnauthorized: false },
   }).catch(() => undefined);

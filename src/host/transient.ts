@@ -76,8 +76,6 @@ export interface UnitResult {
 interface UnitOptions {
   /** The name of the unit, without its suffix. */
   readonly unit: string;
-  /** The standard input. It is in a file of mode 0600 under /run until the program has opened it. */
-  readonly input?: string;
   readonly timeoutMs: number;
   /** Extends the timeout, depending on the output so far. */
   readonly moreMs?: (stdout: string) => number;
@@ -101,10 +99,8 @@ export async function runInUnit(writer: Writer, argv: Argv, options: UnitOptions
   const started = clock.monotonic();
   try {
     await removeUnitFiles(writer, unit);
-    await writer.write(streamFile(unit, "in"), options.input ?? "", 0o600);
+    await writer.write(streamFile(unit, "in"), "", 0o600);
     await start(writer, argv, options);
-    // The input is emptied and not removed, because the commands of `afterwards` open the same file.
-    if (options.input !== undefined) await writer.write(streamFile(unit, "in"), "", 0o600);
     const timedOut = !(await untilEnded(writer, options, started));
     if (timedOut) await writer.run(["systemctl", "stop", unit], { timeoutMs: 30_000 });
     return {
@@ -119,7 +115,7 @@ export async function runInUnit(writer: Writer, argv: Argv, options: UnitOptions
   }
 }
 
-/** Removes the output of `runInUnit` and its input, which may be a secret. A killed run leaves both behind. */
+/** Removes the files of `runInUnit`, which a killed run leaves behind. */
 export async function removeUnitFiles(writer: Writer, unit: string): Promise<void> {
   for (const stream of ["in", "out", "err"] as const) await writer.remove(streamFile(unit, stream));
 }

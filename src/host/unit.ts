@@ -138,8 +138,8 @@ export async function isUnitBusy(reader: Reader, unit: string): Promise<boolean>
 }
 
 /** Whether there is nothing to start. */
-export async function isActiveOrMasked(reader: Reader, unit: string, timeoutMs?: number): Promise<boolean> {
-  return (await isActive(reader, unit, timeoutMs)) || isMasked(reader, unit);
+export async function isActiveOrMasked(reader: Reader, unit: string): Promise<boolean> {
+  return (await isActive(reader, unit)) || isMasked(reader, unit);
 }
 
 /** Whether all these files exist with exactly these texts. A masked unit counts, because it is never written. */

@@ -25,8 +25,6 @@ interface Streamed {
   /** The rate at which payload arrived, or undefined if too little arrived to tell. */
   readonly mbit: number | undefined;
   readonly sentMegabytes: number;
-  /** The stream ended early, because the RTT had grown by SLOWER_MS. */
-  readonly isSlowed: boolean;
 }
 
 /**
@@ -51,11 +49,7 @@ export async function stream(
   // On a LAN, everything arrives before a rate can be calculated, which takes at most 0.2 s.
   const atLeast =
     why === "all" && Number(count) >= megabytes * 1e6 && megabytes > 0 ? (megabytes * 8) / 0.2 : undefined;
-  return {
-    mbit: arrivalRate(parseSamples(received.stdout)) ?? atLeast,
-    sentMegabytes: Number(count) / 1e6,
-    isSlowed: why === "slowed",
-  };
+  return { mbit: arrivalRate(parseSamples(received.stdout)) ?? atLeast, sentMegabytes: Number(count) / 1e6 };
 }
 
 /** The sender keeps trying for this long, because the listener is started concurrently over another connection. */

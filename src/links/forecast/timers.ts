@@ -119,19 +119,11 @@ export interface TunedSettings {
 export function tunedSettings(
   mesh: Mesh,
   order: readonly number[],
-  { limitMs = OUTAGE_LIMIT_MS, longestOutageMs = 0 }: { limitMs?: number; longestOutageMs?: number } = {},
+  { limitMs = OUTAGE_LIMIT_MS } = {},
 ): TunedSettings {
   const rotation = rotationMs(mesh, order);
-  const wanted = Math.max(
-    SHORTEST_TOKEN_MS,
-    8 * rotation,
-    longestOutageMs === 0 ? 0 : longestOutageMs + 2 * rotation + 1000,
-  );
   const bound = Math.floor((limitMs - 15 * rotation) / 2.2 / 500) * 500;
-  const needed = Math.ceil(wanted / 500) * 500;
-  const least = Math.ceil(Math.max(SHORTEST_TOKEN_MS, 8 * rotation) / 500) * 500;
-  // The limit takes priority over tolerating a long outage that was once seen, but not over what the ring itself needs.
-  const token = Math.max(least, Math.min(needed, bound));
+  const token = Math.ceil(Math.max(SHORTEST_TOKEN_MS, 8 * rotation) / 500) * 500;
   const retransmits = clamp(Math.round(token / Math.max(1.3 * rotation, 250) - 0.2), 6, 30);
   const retransmitMs = Math.trunc(token / (retransmits + 0.2));
   const { mtu, why } = knetMtu(mesh);

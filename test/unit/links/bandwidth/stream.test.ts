@@ -37,10 +37,9 @@ test("the sender and the receiver work between two addresses of this machine", a
   const [from, to] = ["127.0.0.1", "127.0.0.2"].map((address) => ({ host, address }));
   if (!from || !to) throw new Error("two ends");
   const limits = { seconds: 1, megabytes: 20 };
-  const { mbit, sentMegabytes, isSlowed } = await stream(from, { ...to }, limits);
+  const { mbit, sentMegabytes } = await stream(from, { ...to }, limits);
   expect(sentMegabytes).toBeGreaterThan(19);
   expect(sentMegabytes).toBeLessThan(21);
-  expect(isSlowed).toBe(false);
   expect(mbit).toBeGreaterThan(50);
 }, 20_000);
 

@@ -12,24 +12,22 @@ import {
 import { evenMesh, inOrder, meshOf, siteMesh } from "./meshes.ts";
 
 const seven = evenMesh(7, 300, 0);
-const without = { limitMs: OUTAGE_LIMIT_WITHOUT_HA_MS, longestOutageMs: 11_900 };
 /** Two sites of three and two; RTT 8 ms within a site makes R 110 + a little. */
 const sites: Mesh = meshOf(5, (a, b) => ({ rttMs: a < 3 === b < 3 ? 20 / 3 : 100 }));
 
 // docs/facts/corosync.md#settings-for-long-distances: T, K, rtx, losses survived, outage survived (s), 2.2 T + 15 R
 // (s).
-const EXAMPLES: [string, Mesh, object, number, number, number, number, number, number][] = [
-  ["3 hosts, RTT 80", evenMesh(3, 80, 0), {}, 10_000, 30, 331, 29, 8.2, 23.8],
-  ["5 hosts at two sites, RTT 100", sites, {}, 10_000, 30, 331, 29, 8.0, 23.7],
-  ["5 hosts, RTT 150", evenMesh(5, 150, 0), {}, 10_000, 20, 495, 19, 8.3, 27.6],
-  ["7 hosts, RTT 300", seven, {}, 10_000, 7, 1388, 6, 7.6, 37.8],
-  ["the same without HA, an outage of 11.9 s seen", seven, without, 15_000, 11, 1339, 10, 12.6, 48.8],
+const EXAMPLES: [string, Mesh, number, number, number, number, number, number][] = [
+  ["3 hosts, RTT 80", evenMesh(3, 80, 0), 10_000, 30, 331, 29, 8.2, 23.8],
+  ["5 hosts at two sites, RTT 100", sites, 10_000, 30, 331, 29, 8.0, 23.7],
+  ["5 hosts, RTT 150", evenMesh(5, 150, 0), 10_000, 20, 495, 19, 8.3, 27.6],
+  ["7 hosts, RTT 300", seven, 10_000, 7, 1388, 6, 7.6, 37.8],
 ];
 
 describe("settings for a ring", () => {
-  test.each(EXAMPLES)("%s", (_, mesh, options, token, retransmits, rtx, losses, silence, crash) => {
+  test.each(EXAMPLES)("%s", (_, mesh, token, retransmits, rtx, losses, silence, crash) => {
     const order = inOrder(mesh.hosts.length);
-    const { settings, fits } = tunedSettings(mesh, order, options);
+    const { settings, fits } = tunedSettings(mesh, order);
     const timers = totemTimers(settings, mesh.hosts.length);
     const figures = ringFigures(mesh, order, settings);
     expect(settings).toMatchObject({
@@ -45,14 +43,6 @@ describe("settings for a ring", () => {
     expect(figures.survivesOutageMs / 1000).toBeCloseTo(silence, 1);
     expect((2.2 * token + 15 * figures.rotationMs) / 1000).toBeCloseTo(crash, 0);
     expect(fits).toBe(true);
-  });
-
-  test("an outage once seen raises the token, but never above what HA allows", () => {
-    const mesh = evenMesh(3, 80, 0);
-    const token = (longestOutageMs: number) =>
-      tunedSettings(mesh, inOrder(3), { longestOutageMs }).settings.token;
-    expect(token(10_000)).toBe(11_500);
-    expect(2.2 * token(30_000) + 15 * 120).toBeLessThanOrEqual(40_000);
   });
 
   test("beyond a rotation of 1.2 s nothing fits, and it says so", () => {
