@@ -34,6 +34,11 @@ export class UserError extends Error {
   }
 }
 
+/** The error for a state that tailmox should never get into. */
+export function internalError(what: string, likely = "this is a bug in tailmox"): UserError {
+  return new UserError("E_INTERNAL", what, { likely, fix: "please report this bug, and include the log" });
+}
+
 /** Exit status 4 promises that nothing was changed. Once something has been, such an error gets `code` instead. */
 export function afterChanges(error: unknown, code: ErrorCode): unknown {
   if (!(error instanceof UserError) || error.exitCode !== 4) return error;

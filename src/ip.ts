@@ -24,6 +24,12 @@ export function covers(outer: Prefix, inner: Prefix): boolean {
   return block.check(inner.address, inner.family);
 }
 
+/** The same for texts. It is false if either is neither an address nor a network. */
+export function contains(network: string, part: string): boolean {
+  const [outer, inner] = [parsePrefix(network), parsePrefix(part)];
+  return outer !== undefined && inner !== undefined && covers(outer, inner);
+}
+
 /** Whether two networks have an address in common. */
 export function overlaps(one: Prefix, other: Prefix): boolean {
   return covers(one, other) || covers(other, one);

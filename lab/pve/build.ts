@@ -44,6 +44,7 @@ const SHARED = [
   "scripts/run-ok.ts",
   "src/host/run.ts",
   "src/errors.ts",
+  "src/error-codes.ts",
   "test/data/pve-api-9.1.json",
   "package-lock.json",
 ];

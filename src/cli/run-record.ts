@@ -3,6 +3,7 @@ import { dirname } from "node:path";
 import { z } from "zod";
 import { isoNow } from "../host/clock.ts";
 import { parseJson } from "../host/json.ts";
+import { readProcess } from "../host/stuck.ts";
 import { recordedCommand } from "./aliases.ts";
 import type { Output } from "./screen.ts";
 
@@ -102,12 +103,7 @@ function ignoreErrors(write: () => void): void {
   }
 }
 
-/** Field 22 of /proc/PID/stat (proc_pid_stat(5)), or "" if there is no such process. */
+/** It is "" if there is no such process. */
 function startTicks(pid: number): string {
-  try {
-    // The second field is the program's name in parentheses, and may contain any character.
-    return readFileSync(`/proc/${pid}/stat`, "utf8").split(") ").at(-1)?.split(" ")[19] ?? "";
-  } catch {
-    return "";
-  }
+  return readProcess(pid)?.ticks ?? "";
 }

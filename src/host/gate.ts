@@ -1,4 +1,4 @@
-import { UserError } from "../errors.ts";
+import { internalError } from "../errors.ts";
 import { clock } from "./clock.ts";
 import { uninterrupted } from "./interrupt.ts";
 import type { Journal } from "./log.ts";
@@ -64,9 +64,9 @@ export function openGate(journal: Journal, begin?: () => Promise<void>): Gate {
 export const closedGate: Gate = {
   passed: 0,
   async pass(host, change) {
-    throw new UserError("E_INTERNAL", `a dry run was about to change ${host}: ${change.what}`, {
-      likely: "this is a bug in tailmox; the change was blocked",
-      fix: "please report this bug",
-    });
+    throw internalError(
+      `a dry run was about to change ${host}: ${change.what}`,
+      "this is a bug in tailmox; the change was blocked",
+    );
   },
 };

@@ -1,4 +1,4 @@
-import { UserError } from "../errors.ts";
+import { internalError, UserError } from "../errors.ts";
 import { isoNow } from "./clock.ts";
 import type { Change, Gate } from "./gate.ts";
 import { NodeQueue } from "./limit.ts";
@@ -198,10 +198,7 @@ function withLimit(connections: Connections): Connections {
 }
 
 function unsupported(name: string, ability: string): never {
-  throw new UserError("E_INTERNAL", `the connection to ${name} cannot ${ability}`, {
-    likely: "this is a bug in tailmox",
-    fix: "please report this bug, and include the log",
-  });
+  throw internalError(`the connection to ${name} cannot ${ability}`);
 }
 
 /**

@@ -30,14 +30,10 @@ export async function pingHost(
   return { sent: count, rttMs, ...(refusal !== undefined && { refusal }) };
 }
 
-/** Parses the sequence numbers and round-trip times from the output of iputils' ping. */
-export function parseEchoes(text: string): { seq: number; ms: number }[] {
-  return [...text.matchAll(unix(/^\d+ bytes from \S+: icmp_seq=(\d+) .*time=([\d.]+) ms$/gm))].map(
-    ([, seq, ms]) => ({
-      seq: Number(seq),
-      ms: Number(ms),
-    }),
-  );
+/** Parses the replies in the output of iputils' ping, which may be that of several processes at once. */
+export function parseEchoes(text: string): { address: string; seq: number; ms: number }[] {
+  const replies = text.matchAll(unix(/^\d+ bytes from (\S+): icmp_seq=(\d+) .*time=([\d.]+) ms$/gm));
+  return [...replies].map(([, address = "", seq, ms]) => ({ address, seq: Number(seq), ms: Number(ms) }));
 }
 
 /** The error from a router, the other host or the local kernel, or undefined if there was none. */

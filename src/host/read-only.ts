@@ -1,4 +1,4 @@
-import { UserError } from "../errors.ts";
+import { internalError } from "../errors.ts";
 import { gatheredCommands } from "./gather.ts";
 import {
   ASK_ARP,
@@ -37,10 +37,10 @@ export function assertReading(argv: readonly string[]): void {
     for (const command of gathered) assertReading(command);
     return;
   }
-  throw new UserError("E_INTERNAL", `"${argv.slice(0, 2).join(" ")}" was run as a read-only command`, {
-    likely: "this is a bug in tailmox: the command is not on the list of read-only commands",
-    fix: "please report this bug, and include the log",
-  });
+  throw internalError(
+    `"${argv.slice(0, 2).join(" ")}" was run as a read-only command`,
+    "this is a bug in tailmox: the command is not on the list of read-only commands",
+  );
 }
 
 /** A command that starts with one of these prefixes changes nothing, whatever follows. */
@@ -112,7 +112,6 @@ const READING: readonly (readonly string[])[] = [
   ["tailscale", "version"],
   ["tc", "-json", "qdisc", "show"],
   ["tail", "-n"],
-  ["thin_delta", "-V"],
   ["timedatectl", "show"],
   ["true"],
   ["uname", "-m"],

@@ -1,14 +1,11 @@
-import { UserError } from "../errors.ts";
+import { internalError } from "../errors.ts";
 
 /** Replaces each `@NAME@` in the text of a script that is installed on hosts. The caller quotes the values. */
 export function fillIn(template: string, values: Readonly<Record<string, string | number>>): string {
   return template.replace(/@([A-Z][A-Z0-9_]*)@/g, (placeholder, name: string) => {
     const value = values[name];
     if (value !== undefined) return String(value);
-    throw new UserError("E_INTERNAL", `a script has no value for ${placeholder}`, {
-      likely: "this is a bug in tailmox",
-      fix: "please report this bug",
-    });
+    throw internalError(`a script has no value for ${placeholder}`);
   });
 }
 

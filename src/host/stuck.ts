@@ -40,12 +40,12 @@ function recordOf(work: string): string {
   return `${process.env.RUNTIME_DIRECTORY ?? "/run/tailmox"}/stuck-${Bun.hash(work).toString(16)}`;
 }
 
-/** The identity includes the start time, because process IDs are reused. See proc_pid_stat(5). */
-function readProcess(pid: number) {
+/** The identity includes the start time in clock ticks, because process IDs are reused. See proc_pid_stat(5). */
+export function readProcess(pid: number) {
   try {
     const text = readFileSync(`/proc/${pid}/stat`, "utf8");
     const fields = text.slice(text.lastIndexOf(")") + 2).split(" ");
-    return { state: fields[0], identity: `${pid} ${fields[19]}` };
+    return { state: fields[0], ticks: fields[19], identity: `${pid} ${fields[19]}` };
   } catch {
     return undefined;
   }

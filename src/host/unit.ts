@@ -1,4 +1,4 @@
-import { UserError } from "../errors.ts";
+import { internalError } from "../errors.ts";
 import type { Argv, Reader, Writer } from "./host.ts";
 import { assertUnmasked, isMasked, maskedAmong } from "./mask.ts";
 import { commandFailed, type Failure, runOrThrow } from "./run.ts";
@@ -159,8 +159,8 @@ export async function hasFiles(
  */
 export function unitArgument(value: string): string {
   if (/^[\w./:@+=-]*$/.test(value)) return value;
-  throw new UserError("E_INTERNAL", `${JSON.stringify(value)} cannot be used in a systemd unit`, {
-    likely: "another host or the control server reported a name with unexpected characters",
-    fix: "please report this bug, and include the log",
-  });
+  throw internalError(
+    `${JSON.stringify(value)} cannot be used in a systemd unit`,
+    "another host or the control server reported a name with unexpected characters",
+  );
 }

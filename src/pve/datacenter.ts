@@ -2,7 +2,7 @@ import { UserError } from "../errors.ts";
 import { lastLines } from "../format.ts";
 import type { Host, Reader } from "../host/host.ts";
 import { unix } from "../host/unix-text.ts";
-import { covers, parsePrefix } from "../ip.ts";
+import { contains, parsePrefix } from "../ip.ts";
 import { PROXMOX_MS } from "./ask.ts";
 
 export const DATACENTER_CFG = "/etc/pve/datacenter.cfg";
@@ -58,12 +58,8 @@ export function describeUnfitMigration(
   network: string,
   addresses: readonly { readonly address: string }[],
 ): string | undefined {
-  const range = parsePrefix(network);
-  if (range === undefined) return undefined;
-  const inside = addresses.flatMap(({ address }) => {
-    const own = parsePrefix(address);
-    return own && covers(range, own) ? [address] : [];
-  });
+  if (parsePrefix(network) === undefined) return undefined;
+  const inside = addresses.flatMap(({ address }) => (contains(network, address) ? address : []));
   const found = [...new Set(inside)];
   if (found.length === 1) return undefined;
   const which = found.length === 0 ? "no address" : `${found.length} addresses`;

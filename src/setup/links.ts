@@ -2,7 +2,7 @@
 
 import { counted } from "../format.ts";
 import { enableNetwork } from "../guests/index.ts";
-import { covers, parsePrefix } from "../ip.ts";
+import { contains } from "../ip.ts";
 import { applyShaping, isShapingOn, measureRates, readBandwidthFacts } from "../links/index.ts";
 import { NETWORK_STATE, readNetwork } from "../model/records/network.ts";
 import { crashWarnings } from "../tailnet/cli/offload.ts";
@@ -69,7 +69,7 @@ export const networkStage: Stage = {
       return { state: "missing", detail: "the tailnet policy lacks its rules" };
     const { used, unused } = await readGuestRoutes(setup);
     const has = (routes: readonly string[], subnet: string) =>
-      routes.some((route) => isWithin(route, subnet));
+      routes.some((route) => contains(subnet, route));
     const unproven = subnets.filter(
       (subnet) => !table.approvedSubnets?.includes(subnet) && (has(unused, subnet) || !has(used, subnet)),
     );
@@ -122,11 +122,6 @@ async function readGuestRoutes({ cluster }: Setup) {
     used: routes.filter((one) => seen.includes(one)),
     unused: routes.filter((one) => !seen.includes(one)),
   };
-}
-
-function isWithin(route: string, subnet: string): boolean {
-  const [outer, inner] = [parsePrefix(subnet), parsePrefix(route)];
-  return outer !== undefined && inner !== undefined && covers(outer, inner);
 }
 
 async function isBlocked({ cluster }: Setup, subnets: readonly string[]): Promise<boolean> {

@@ -1,6 +1,6 @@
 import { visit } from "jsonc-parser";
 import { messageOf } from "../../errors.ts";
-import { line } from "../../host/json.ts";
+import { fieldsOf, line } from "../../host/json.ts";
 
 /** Receives a sentence about a part of the user's file that has no effect. */
 export type OnIgnored = (sentence: string) => void;
@@ -41,8 +41,7 @@ export function repeatedKey(json: string): string | undefined {
 
 /** The keys of an object that are not among the known ones. Anything but an object has none. */
 export function unknownKeys(value: unknown, known: readonly string[]): string[] {
-  const isObject = typeof value === "object" && value !== null && !Array.isArray(value);
-  return isObject ? Object.keys(value).filter((key) => !known.includes(key)) : [];
+  return [...fieldsOf(value).keys()].filter((key) => !known.includes(key));
 }
 
 /** Makes a name from the user's file fit to be shown. */

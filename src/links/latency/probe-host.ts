@@ -1,5 +1,5 @@
 import type { Argv, Reader } from "../../host/host.ts";
-import { unfragmented } from "../../host/ping.ts";
+import { parseEchoes, unfragmented } from "../../host/ping.ts";
 import { assertPresent } from "../../host/run.ts";
 import { unix } from "../../host/unix-text.ts";
 import type { KnetStats } from "../../pve/corosync/cmap.ts";
@@ -84,7 +84,7 @@ async function sendPings(
     timeoutMs: count * intervalMs + 10_000,
   });
   assertPresent(result, "iputils-ping");
-  const seen = parseEchoLines(result.stdout);
+  const seen = Map.groupBy(parseEchoes(result.stdout), ({ address }) => address);
   // xargs exits with 123 if an address did not respond. Any other failure means that the remaining pings were never
   // sent.
   const isWhole = result.exitCode === 0 || result.exitCode === 123;
@@ -107,22 +107,9 @@ async function largestPackets(reader: Reader, addresses: readonly string[]): Pro
       if (left.length === 0) return found;
       const argv: Argv = [...EACH, "ping", "-n", "-c", count, "-i", "0.5", ...unfragmented(size), "{}"];
       const { stdout } = await reader.run(argv, { input: left.join("\n"), timeoutMs: 10_000 });
-      for (const address of parseEchoLines(stdout).keys()) found.set(address, size);
+      for (const { address } of parseEchoes(stdout)) found.set(address, size);
       left = left.filter((address) => !found.has(address));
     }
-  }
-  return found;
-}
-
-/** Groups the replies in the interleaved output of several ping processes by address. */
-export function parseEchoLines(text: string): Map<string, { seq: number; ms: number }[]> {
-  const found = new Map<string, { seq: number; ms: number }[]>();
-  for (const [, address = "", seq, ms] of text.matchAll(
-    unix(/^\d+ bytes from (\S+): icmp_seq=(\d+) .*time=([\d.]+) ms$/gm),
-  )) {
-    const list = found.get(address) ?? [];
-    list.push({ seq: Number(seq), ms: Number(ms) });
-    found.set(address, list);
   }
   return found;
 }

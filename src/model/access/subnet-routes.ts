@@ -8,7 +8,7 @@ import { type Answer, gather, type Probe } from "../../host/gather.ts";
 import type { Reader } from "../../host/host.ts";
 import { parseJson } from "../../host/json.ts";
 import { unix } from "../../host/unix-text.ts";
-import { covers, parsePrefix } from "../../ip.ts";
+import { contains, parsePrefix } from "../../ip.ts";
 import { LOCAL_CONF } from "../../pve/corosync/files.ts";
 import { type RemoteServer, remoteServersIn } from "../../pve/remote-servers.ts";
 import type { TailnetStatus } from "../../tailnet/cli/tailnet.ts";
@@ -87,11 +87,6 @@ export function subnetRoutes(peers: TailnetStatus["peers"]): Omit<CoveredLan, "l
   return peers.flatMap((peer) =>
     peer.routes.flatMap((route) => (parsePrefix(route)?.bits ? { peer, route } : [])),
   );
-}
-
-function contains(network: string, part: string): boolean {
-  const [outer, inner] = [parsePrefix(network), parsePrefix(part)];
-  return outer !== undefined && inner !== undefined && covers(outer, inner);
 }
 
 function formatServers(servers: readonly RemoteServer[]): string {

@@ -7,7 +7,7 @@ import { isIPv4 } from "node:net";
 import { z } from "zod";
 import type { Reader } from "../../host/host.ts";
 import { parseJson } from "../../host/json.ts";
-import { compareAddresses, covers, parsePrefix } from "../../ip.ts";
+import { compareAddresses, contains } from "../../ip.ts";
 import { parseStatus } from "../cli/tailnet.ts";
 import { TUNNEL_PORT } from "./needs.ts";
 import { formatRoutes, routesInto } from "./subnet-routers.ts";
@@ -114,16 +114,15 @@ function admits(
 ): boolean {
   return (
     (!IPProto?.length || IPProto.includes(protocol)) &&
-    (SrcIPs ?? []).some((set) => contains(set, from)) &&
-    (DstPorts ?? []).some(({ IP, Ports }) => contains(IP, to) && Ports.First <= port && port <= Ports.Last)
+    (SrcIPs ?? []).some((set) => isInSet(set, from)) &&
+    (DstPorts ?? []).some(({ IP, Ports }) => isInSet(IP, to) && Ports.First <= port && port <= Ports.Last)
   );
 }
 
 /** A set is "*", an address, a network, or a range such as "100.64.0.1-100.64.0.3". */
-function contains(set: string, address: string): boolean {
+function isInSet(set: string, address: string): boolean {
   const [low = "", high = ""] = set.split("-");
   if (isIPv4(low) && isIPv4(high))
     return compareAddresses(low, address) <= 0 && compareAddresses(address, high) <= 0;
-  const [outer, inner] = [parsePrefix(set), parsePrefix(address)];
-  return set === "*" || (outer !== undefined && inner !== undefined && covers(outer, inner));
+  return set === "*" || contains(set, address);
 }

@@ -1,4 +1,4 @@
-import { covers, parsePrefix } from "../../ip.ts";
+import { contains, parsePrefix } from "../../ip.ts";
 import {
   type Answer,
   accessBy,
@@ -81,13 +81,8 @@ export function reportOn(policy: Policy, features: Features, members: readonly D
 
 /** An approver of a subnet may also advertise any part of it (docs/facts/guest-network.md#policy-and-routes). */
 export function unapprovedSubnets({ routeApprovers }: Policy, { guests, tag }: Features): string[] {
-  const approved = [...routeApprovers].flatMap(
-    ([route, who]) => (who.includes(tag) && parsePrefix(route)) || [],
-  );
-  return (guests?.subnets ?? []).filter((subnet) => {
-    const prefix = parsePrefix(subnet);
-    return !prefix || !approved.some((route) => covers(route, prefix));
-  });
+  const approved = [...routeApprovers].flatMap(([route, who]) => (who.includes(tag) ? route : []));
+  return (guests?.subnets ?? []).filter((subnet) => !approved.some((route) => contains(route, subnet)));
 }
 
 /** Returns whether the nodes may advertise the Service without an administrator's approval. */
@@ -270,11 +265,7 @@ function isWithin({ protocols, ports }: Grant, needs: readonly Pick<Need, "proto
 }
 
 function isCovered({ first, last }: PortRange, open: readonly PortRange[]): boolean {
-  let next = first;
-  for (const range of [...open].sort((a, b) => a.first - b.first)) {
-    if (range.first <= next && range.last >= next) next = range.last + 1;
-  }
-  return next > last;
+  return joinRanges(open).some((range) => range.first <= first && last <= range.last);
 }
 
 const WEB_INTERFACE: readonly Pick<Need, "protocol" | "ports">[] = [443, 8006].map((port) => ({

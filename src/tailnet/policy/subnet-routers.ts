@@ -1,6 +1,6 @@
 /** A rule for the guests' subnet applies to every route in it, including those of the user's own subnet routers. */
 
-import { covers, overlaps, parsePrefix } from "../../ip.ts";
+import { contains, overlaps, parsePrefix } from "../../ip.ts";
 import type { Features, GuestAccess } from "./needs.ts";
 import type { Policy } from "./read-policy.ts";
 import { reportOn } from "./report.ts";
@@ -49,11 +49,11 @@ export function newlyOpened(
     const isGranted = needs.some(
       ({ need, answer }) => need.from === "users" && need.subnet === subnet && answer !== "yes",
     );
-    const getsApproved = ({ route, tags, isApproved }: SubnetRoute) => {
-      const [outer, inner] = [parsePrefix(subnet), parsePrefix(route)];
-      const isCovered = outer !== undefined && inner !== undefined && covers(outer, inner);
-      return !isApproved && isCovered && tags.includes(features.tag) && unapprovedSubnets.includes(subnet);
-    };
+    const getsApproved = ({ route, tags, isApproved }: SubnetRoute) =>
+      !isApproved &&
+      contains(subnet, route) &&
+      tags.includes(features.tag) &&
+      unapprovedSubnets.includes(subnet);
     return routesInto(subnet, routes, [features.tag]).filter((route) => isGranted || getsApproved(route));
   });
   return [...new Set(opened)];

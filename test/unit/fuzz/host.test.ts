@@ -12,7 +12,6 @@ import {
 } from "../../../src/host/network.ts";
 import { parseEchoes, parseOwnMtu, parsePingRefusal } from "../../../src/host/ping.ts";
 import { parsePasswords } from "../../../src/links/discovery/passwords.ts";
-import { parseEchoLines } from "../../../src/links/latency/probe-host.ts";
 import { parseSs, parseWho } from "../../../src/membership/up/lockout.ts";
 import { inFstab, inStorages } from "../../../src/pve/remote-servers.ts";
 import { parseKnownHost } from "../../../src/pve/ssh.ts";
@@ -56,7 +55,6 @@ test("what the host's small tools and files say is read without a fault", () => 
       parsePingRefusal(text, text);
       parseOwnMtu(text);
       parseResolvers(text);
-      parseEchoLines(text);
       parseWho(text);
       parseSs(text);
       parseKnownHost(text, "100.64.0.1");

@@ -11,7 +11,6 @@ import { parseAddresses, parseGateways, parseNeighbours, parseResolvers } from "
 import { parseEchoes, parseOwnMtu, parsePingRefusal } from "../../../src/host/ping.ts";
 import { parseFacts, readPacket } from "../../../src/links/discovery/beacon-protocol.ts";
 import { parseSettingsFile } from "../../../src/links/forecast/timers.ts";
-import { parseEchoLines } from "../../../src/links/latency/probe-host.ts";
 import { isFirewallOn } from "../../../src/membership/import/firewall-settings.ts";
 import { listen } from "../../../src/membership/remote/remote-up.ts";
 import { expiredGrants, hasOwnLine, ownersOf } from "../../../src/membership/steps/authorize.ts";
@@ -133,7 +132,7 @@ export const PARSERS: Readonly<Record<string, readonly [sample: string, read: (t
   ],
   ping: [
     "64 bytes from 10.0.0.1: icmp_seq=2 ttl=64 time=21.0 ms\nFrom 10.0.0.1 icmp_seq=1 Filtered\nping: local error: message too long, mtu=1200\n",
-    (text) => [parseEchoes(text), parseEchoLines(text), parsePingRefusal(text, text), parseOwnMtu(text)],
+    (text) => [parseEchoes(text), parsePingRefusal(text, text), parseOwnMtu(text)],
   ],
   "resolv.conf, who, ss, df, timedatectl": [
     "nameserver 10.0.0.1\nroot pts/0 2026-01-01 10:00 (100.64.0.7)\n0 0 192.0.2.1:22 [::ffff:192.0.2.9%x]:5000\nAvail\n  9000\nNTPSynchronized=yes\n",

@@ -1,6 +1,7 @@
 import { expect, test } from "bun:test";
 import type { Reader } from "../../../../src/host/host.ts";
-import { parseEchoLines, probeFrom } from "../../../../src/links/latency/probe-host.ts";
+import { parseEchoes } from "../../../../src/host/ping.ts";
+import { probeFrom } from "../../../../src/links/latency/probe-host.ts";
 import { RELEASES, recordedHost } from "../../../recordings/recorded.ts";
 
 /** As iputils prints it when several run at once. */
@@ -18,13 +19,11 @@ rtt min/avg/max/mdev = 20.100/30.100/40.100/10.000 ms
 `;
 
 test("the answers of several pings at once are separated, duplicates are not counted", () => {
-  expect(Object.fromEntries(parseEchoLines(mixed))).toEqual({
-    "100.64.0.2": [
-      { seq: 1, ms: 40.1 },
-      { seq: 2, ms: 20.1 },
-    ],
-    "100.64.0.3": [{ seq: 4, ms: 90.5 }],
-  });
+  expect(parseEchoes(mixed).toSorted((a, b) => a.seq - b.seq)).toEqual([
+    { address: "100.64.0.2", seq: 1, ms: 40.1 },
+    { address: "100.64.0.2", seq: 2, ms: 20.1 },
+    { address: "100.64.0.3", seq: 4, ms: 90.5 },
+  ]);
 });
 
 /** A host whose pings print `mixed` and end so. */
