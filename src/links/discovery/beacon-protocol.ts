@@ -1,8 +1,7 @@
 import { createHash, randomBytes } from "node:crypto";
 import { z } from "zod";
 import { parseJson } from "../../host/json.ts";
-import { membershipJson, nodeName, printable } from "../../pve/membership.ts";
-import type { Membership } from "../../pve/types.ts";
+import { type Membership, membershipJson, nodeName, printable } from "../../pve/membership.ts";
 
 /**
  * The beacon uses the ports of corosync's links 0 to 7, which a cluster's tailnet policy allows anyway
@@ -15,16 +14,7 @@ export const LINK0_PORT = 5405;
 
 /** One JSON datagram. `tailmox`, `nonce` and the request kinds must keep their meaning in all future versions. */
 export type Packet =
-  /** "bye" stops the echo service that `echoByShell` has started. */
-  | { readonly kind: "echo" | "echoed" | "bye"; readonly nonce: string }
-  /** `whole` is the digest of the text that the client has begun to read. It is absent for part 0. */
-  | {
-      readonly kind: "ask";
-      readonly nonce: string;
-      readonly part: number;
-      readonly whole?: string | undefined;
-    }
-  | ({ readonly kind: "told"; readonly nonce: string } & Part)
+  | z.output<typeof packetJson>
   /** A packet of another protocol version is parsed as this kind, and is answered with it. */
   | {
       readonly kind: "other version";
@@ -109,7 +99,9 @@ const part = z
 const headJson = z.object({ tailmox: z.int().min(1).max(1_000), nonce, kind: z.string() });
 
 const packetJson = z.discriminatedUnion("kind", [
+  // "bye" stops the echo service that `echoByShell` has started.
   z.object({ kind: z.enum(["echo", "echoed", "bye"]), nonce }),
+  // `whole` is the digest of the text that the client has begun to read. It is absent for part 0.
   z.object({ kind: z.literal("ask"), nonce, part, whole: whole.optional() }),
   z.object({
     kind: z.literal("told"),
@@ -122,41 +114,36 @@ const packetJson = z.discriminatedUnion("kind", [
 ]);
 
 /** What a host tells its peers while tailmox runs on it. Older releases read these fields, so their names must stay. */
-export interface BeaconFacts {
-  /** The host's Proxmox node name. */
-  readonly node: string;
-  /** The versions of tailmox and of Proxmox VE. */
-  readonly tailmox: string;
-  readonly pve: string;
-  /** The host's cluster membership. It is absent while the host is creating or joining a cluster. */
-  readonly place?: Membership;
-  /** The tailnet address of the host that it elects to create the cluster. It is absent until it has decided. */
-  readonly elects?: string;
-  /** `tailmox admit` is running on this node. */
-  readonly admits?: boolean;
-  /** The tailnet address of the host that it is authorizing at this moment. */
-  readonly admitted?: string;
-  /** The type and key of root's public SSH key, while the host waits to be authorized. */
-  readonly rootKey?: string;
-}
+export type BeaconFacts = Readonly<z.output<typeof factsJson>>;
 
 /** Validates the facts that a peer sent. Returns undefined if they are invalid. */
 export function parseFacts(json: unknown): BeaconFacts | undefined {
   return factsJson.safeParse(json).data;
 }
 
+const membership: z.ZodType<Membership> = membershipJson;
+
 const factsJson = z.object({
+  /** The host's Proxmox node name. */
   node: nodeName,
+  /** The versions of tailmox and of Proxmox VE. */
   tailmox: printable,
   pve: printable,
-  place: membershipJson.exactOptional(),
-  elects: z.ipv4().exactOptional(),
-  admits: z.boolean().exactOptional(),
-  admitted: z.ipv4().exactOptional(),
-  // This is copied into authorized_keys unchanged, so it must have no options, no second line and no comment.
+  /** The host's cluster membership. It is absent while the host is creating or joining a cluster. */
+  place: membership.optional(),
+  /** The tailnet address of the host that it elects to create the cluster. It is absent until it has decided. */
+  elects: z.ipv4().optional(),
+  /** `tailmox admit` is running on this node. */
+  admits: z.boolean().optional(),
+  /** The tailnet address of the host that it is authorizing at this moment. */
+  admitted: z.ipv4().optional(),
+  /**
+   * The type and key of root's public SSH key, while the host waits to be authorized. It is copied into authorized_keys
+   * unchanged, so it must have no options, no second line and no comment.
+   */
   rootKey: z
     .string()
     .max(1_000)
     .regex(/^(ssh-rsa|ssh-ed25519|ecdsa-sha2-nistp(256|384|521)) AAAA[A-Za-z0-9+/]+={0,2}$/)
-    .exactOptional(),
+    .optional(),
 });

@@ -16,7 +16,7 @@ export interface Beacon {
   /** Reads only the facts, which is faster. */
   askFacts(address: string): Promise<BeaconAnswer>;
   /** Updates the facts that peers receive. An undefined value removes a field. */
-  announce(news: { readonly [Key in keyof News]?: News[Key] | undefined }): void;
+  announce(news: News): void;
   /** Releases corosync's port before corosync starts. Throws E_PORT_TAKEN if another program holds it. */
   releasePort(corosync?: { readonly runsHere: boolean; readonly link?: number | undefined }): Promise<void>;
   close(): void;
@@ -35,21 +35,11 @@ interface BeaconSpec {
 /** Starts responding to tagged peers, until `close` is called. It changes nothing. */
 export async function startBeacon(host: Host, spec: BeaconSpec): Promise<Beacon> {
   const { node, pve, version, address, tag } = spec;
-  let news: Parameters<Beacon["announce"]>[0] = {};
+  let news: News = {};
   const facts = async (): Promise<BeaconFacts> => {
     // /etc/pve is unavailable while the host is creating or joining a cluster.
     const membership = await readMembership(host).catch(() => undefined);
-    const { elects, admits, admitted, rootKey } = news;
-    return {
-      node,
-      tailmox: version,
-      pve,
-      ...(membership && { place: membership }),
-      ...(elects !== undefined && { elects }),
-      ...(admits !== undefined && { admits }),
-      ...(admitted !== undefined && { admitted }),
-      ...(rootKey !== undefined && { rootKey }),
-    };
+    return { node, tailmox: version, pve, place: membership, ...news };
   };
   const answering = await startResponder(host, { address, tag, facts });
   // On a single node, corosync has not bound its port yet, but needs it as soon as a host joins.

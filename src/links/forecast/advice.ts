@@ -2,10 +2,11 @@ import { FELT_LOSS } from "../../model/felt-loss.ts";
 import { ringFigures } from "./delays.ts";
 import type { Link } from "./matrix.ts";
 import { linkOf, linksOf, type Mesh, nameOf, without } from "./mesh.ts";
-import { ringOrder, rotationMs } from "./ring.ts";
+import { ringOrder } from "./ring.ts";
 import { linkDownsPerDay } from "./stability.ts";
 import type { TotemSettings } from "./timers.ts";
 import {
+  type BeyondMeasured,
   beyondMeasured,
   type Colour,
   GREEN_BELOW,
@@ -63,20 +64,23 @@ export function weakestHost(
   if (mesh.hosts.length < 3) return undefined;
   const rests = mesh.hosts.map(({ name }): WeakestHost => {
     const rest = without(mesh, [name]);
-    const order = ringOrder(rest);
-    const settings = settingsFor(rest, order);
-    const changes = roughChanges(rest, order, settings, options);
-    const { colour } = ratingOf(
-      ringFigures(rest, order, settings),
-      { mean: changes, highByMeasurement: changes },
-      { ...options, beyond: beyondMeasured(rest) },
-    );
-    return {
-      name,
-      without: { rotationMs: rotationMs(rest, order), membershipChangesPerDay: changes, verdict: colour },
-    };
+    return { name, without: roughOutlook(rest, settingsFor, { ...options, beyond: beyondMeasured(rest) }) };
   });
   return rests.reduce((best, rest) => (isBetter(rest, best) ? rest : best));
+}
+
+/** Rates another set of hosts from a short simulation. */
+function roughOutlook(
+  mesh: Mesh,
+  settingsFor: SettingsFor,
+  options: { ha: boolean; seed: number; fastDataUp: boolean; beyond?: BeyondMeasured },
+): WeakestHost["without"] {
+  const order = ringOrder(mesh);
+  const settings = settingsFor(mesh, order);
+  const changes = roughChanges(mesh, order, settings, options);
+  const figures = ringFigures(mesh, order, settings);
+  const { colour } = ratingOf(figures, { mean: changes, highByMeasurement: changes }, options);
+  return { rotationMs: figures.rotationMs, membershipChangesPerDay: changes, verdict: colour };
 }
 
 function isWeaker(a: WeakestPair, b: WeakestPair): boolean {
@@ -116,12 +120,8 @@ export function moreHostsThatFit(
   for (let more = 0; ; more++) {
     if (larger.hosts.length >= MOST_HOSTS) return more;
     larger = oneMore(larger, typical);
-    const order = ringOrder(larger);
-    const settings = settingsFor(larger, order);
-    const changes = roughChanges(larger, order, settings, options);
-    const figures = ringFigures(larger, order, settings);
-    const verdict = ratingOf(figures, { mean: changes, highByMeasurement: changes }, options);
-    if (verdict.colour === "red" || (colour === "green" && verdict.colour === "amber")) return more;
+    const { verdict } = roughOutlook(larger, settingsFor, options);
+    if (verdict === "red" || (colour === "green" && verdict === "amber")) return more;
   }
 }
 

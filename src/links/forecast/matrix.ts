@@ -25,12 +25,7 @@ export interface Link {
   path?: string;
 }
 
-export interface MatrixHost {
-  name: string;
-  nodeid?: number;
-  /** Periods in which the host's uplink loses packets in both directions, if the matrix lists them. */
-  bursts?: HostBursts;
-}
+export type MatrixHost = z.output<typeof hostSchema>;
 
 /** The known links between some hosts. A missing link is unknown, not broken. */
 export interface LatencyMatrix {
@@ -61,6 +56,7 @@ const burstsSchema = z.object({
 const hostSchema = z.object({
   name: z.string().min(1),
   nodeid: z.int().min(1).max(65_535).optional(),
+  /** Periods in which the host's uplink loses packets in both directions, if the matrix lists them. */
   bursts: burstsSchema.optional(),
 });
 const matrixSchema = z.object({
@@ -213,12 +209,7 @@ function latencyMatrix(read: LatencyMatrixFile, file: string): LatencyMatrix {
   const links = read.hosts.map((_, from) =>
     read.hosts.map((_, to) => direction(given.get(`${from} ${to}`), given.get(`${to} ${from}`))),
   );
-  const hosts = read.hosts.map(({ name, nodeid, bursts }) => ({
-    name,
-    ...(nodeid && { nodeid }),
-    ...(bursts && { bursts }),
-  }));
-  return { hosts, links };
+  return { hosts: read.hosts, links };
 }
 
 /** Builds one direction from its own entry and that of the opposite direction. */

@@ -221,15 +221,8 @@ function nothingToUndo(backups: readonly PolicyBackup[], dir: string, url: strin
   });
 }
 
-/** A saved policy that `policy apply` replaced. */
-interface PolicyBackup {
-  /** The file with the old text. */
-  readonly path: string;
-  readonly record: string;
-  readonly url: string;
-  /** The digest of the policy that replaced it. */
-  readonly after: string;
-}
+/** A policy that `policy apply` replaced: `path` has its text, and `after` is the digest of its successor. */
+type PolicyBackup = z.output<typeof recordJson>;
 
 /** Saves the old policy and a record with the digest of the new one, both with mode 0600. */
 async function backUpPolicy(
