@@ -45,7 +45,6 @@ export function parsePingRefusal(stdout: string, stderr: string): string | undef
 
 /** Which packet sizes got through without fragmentation. Sizes are in bytes, including the IP and ICMP headers. */
 export interface PacketSizes {
-  readonly tried: readonly number[];
   /** It is undefined if no size got through. */
   readonly largest: number | undefined;
   /** The MTU of this host's own interface, if that is what rejected the larger packets. */
@@ -71,7 +70,6 @@ export async function tryPacketSizes(
   );
   const passed = answers.flatMap((answer) => (answer.passed ? [answer.size] : []));
   return {
-    tried,
     largest: passed.length === 0 ? undefined : Math.max(...passed),
     ownMtu: answers.find(({ ownMtu }) => ownMtu !== undefined)?.ownMtu,
   };

@@ -203,7 +203,7 @@ const PORTS = [...NEEDED_PORTS, WEB_PORT] as const;
 const NOTHING: Omit<ProbeResult, "kind"> = {
   path: { kind: "unknown" },
   echoes: { sent: 0, rttMs: [] },
-  packets: { tried: [], largest: undefined, ownMtu: undefined },
+  packets: { largest: undefined, ownMtu: undefined },
   ports: new Map(),
   beacon: { echoes: new Map() },
   udp: { kind: "unproven" },

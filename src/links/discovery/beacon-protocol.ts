@@ -1,7 +1,8 @@
 import { createHash, randomBytes } from "node:crypto";
 import { z } from "zod";
 import { parseJson } from "../../host/json.ts";
-import { type Membership, membershipJson, nodeName, printable } from "../../pve/membership.ts";
+import { membershipJson, nodeName, printable } from "../../pve/membership.ts";
+import type { Membership } from "../../pve/types.ts";
 
 /**
  * The beacon uses the ports of corosync's links 0 to 7, which a cluster's tailnet policy allows anyway

@@ -26,8 +26,6 @@ interface GuestPolicyCheck {
   readonly lines: readonly string[];
   /** Sentences about what is wrong or could not be checked. */
   readonly warnings: readonly string[];
-  /** The command that adds whatever is missing. */
-  readonly fix: string;
 }
 
 /** Asks each node's tailscaled, and changes nothing. A node that does not answer causes a warning. */
@@ -54,7 +52,6 @@ export async function checkGuestPolicy(
       one.routes.map((route) => ({ device: one.name, tags: one.tags, route, isApproved: true })),
     );
   const served = subnets.flatMap((subnet) => routesInto(subnet, routes, tags));
-  const fix = "tailmox tailnet policy apply";
   const port = `UDP ${TUNNEL_PORT}`;
   const ways = blocked.slice(0, 4).map(({ from, to }) => `from ${from} to ${to}`);
   const lines = [
@@ -63,13 +60,13 @@ export async function checkGuestPolicy(
   ];
   const warnings = [
     blocked.length > 0 &&
-      `The tailnet policy blocks ${port} ${ways.join(", ")}${blocked.length > ways.length ? " and elsewhere" : ""}, so an offsite guest would be cut off from its home LAN. Afterwards, run ${fix}.`,
+      `The tailnet policy blocks ${port} ${ways.join(", ")}${blocked.length > ways.length ? " and elsewhere" : ""}, so an offsite guest would be cut off from its home LAN. Afterwards, run tailmox tailnet policy apply.`,
     unread.length > 0 &&
       `The packet filter of ${unread.join(", ")} could not be read, so it is not known whether ${port} is allowed.`,
     served.length > 0 && `A policy rule for the guests' subnet also opens ${formatRoutes(served)}.`,
   ];
   const given = (all: readonly (string | false)[]) => all.filter((one) => one !== false);
-  return { blocked, lines: given(lines), warnings: given(warnings), fix };
+  return { blocked, lines: given(lines), warnings: given(warnings) };
 }
 
 /** Whether a device's packet filter is known to keep one of these addresses from a TCP port. */

@@ -3,7 +3,6 @@ import { type Dialect, itemsOf, type Node, type Note, propertiesOf, propertyOf, 
 
 /** One entry of `acls` or `grants`. Rules can only allow. */
 export interface Rule {
-  readonly kind: "acl" | "grant";
   readonly line: number;
   readonly sources: readonly PolicyTerm[];
   readonly grants: readonly Grant[];
@@ -11,11 +10,10 @@ export interface Rule {
   readonly posture: boolean;
 }
 
-/** A term of the file, with its meaning and its line. */
+/** A term of the file, with its meaning. */
 export interface PolicyTerm {
   readonly text: string;
   readonly selector: Selector;
-  readonly line: number;
 }
 
 /** Traffic to one destination. */
@@ -76,11 +74,10 @@ function aclRule(node: Node, sections: Sections): Rule {
     else if (protocols.length === 1 && !protocols.some(hasPorts) && ports.some(isPart)) {
       note(where, `"${value}": the protocol "${String(proto?.value)}" has no ports, only "*" is allowed`);
     } else {
-      const line = lineOf(where.offset);
-      grants.push({ to: termOf(parts.target, line), protocols, ports, line });
+      grants.push({ to: termOf(parts.target), protocols, ports, line: lineOf(where.offset) });
     }
   }
-  return { ...common(node, sections), kind: "acl", grants };
+  return { ...common(node, sections), grants };
 }
 
 function grantRule(node: Node, sections: Sections): Rule {
@@ -99,11 +96,9 @@ function grantRule(node: Node, sections: Sections): Rule {
   });
   // A grant with `via` reaches the networks behind a router, and never the devices themselves.
   const via = stringsOf(propertyOf(node, "via")).length > 0;
-  const targets = stringsOf(propertyOf(node, "dst")).map((each) =>
-    termOf(each.value, lineOf(each.node.offset)),
-  );
+  const targets = stringsOf(propertyOf(node, "dst")).map(({ value }) => termOf(value));
   const grants = via ? [] : traffic.flatMap((each) => targets.map((to) => ({ to, ...each })));
-  return { ...common(node, sections), kind: "grant", grants };
+  return { ...common(node, sections), grants };
 }
 
 /** A capability has the form domain/path, and some are reserved. Source: the hosted service's error messages. */
@@ -119,11 +114,11 @@ function noteInvalidCapabilities(node: Node, note: Note): void {
 
 const OWN_CAPABILITIES = /^tailscale\.com\/cap\/(?:funnel|ingress|relay-target|drive-sharer)$/;
 
-function common(node: Node, { lineOf, dialect }: Sections): Omit<Rule, "kind" | "grants"> {
+function common(node: Node, { lineOf, dialect }: Sections): Omit<Rule, "grants"> {
   const sources = stringsOf(propertyOf(node, ...(dialect === "headscale" ? ["src"] : ["src", "users"])));
   return {
     line: lineOf(node.offset),
-    sources: sources.map(({ value, node: where }) => termOf(value, lineOf(where.offset))),
+    sources: sources.map(({ value }) => termOf(value)),
     posture: stringsOf(propertyOf(node, "srcposture")).length > 0,
   };
 }
@@ -149,8 +144,8 @@ function grantTraffic(text: string): { protocols: readonly number[]; ports: read
   return { protocols: number === undefined ? DEFAULT_PROTOCOLS : [number], ports };
 }
 
-function termOf(text: string, line: number): PolicyTerm {
-  return { text, selector: parseSelector(text), line };
+function termOf(text: string): PolicyTerm {
+  return { text, selector: parseSelector(text) };
 }
 
 function isPart({ first, last }: PortRange): boolean {

@@ -60,8 +60,8 @@ describe("ping", () => {
           : { exitCode: 1, stderr: `ping: local error: message too long, mtu=${most}\n` };
       });
     const tried = [1280, 1200, 576];
-    expect(await tryPacketSizes(upTo(1500), "x", tried)).toEqual({ tried, largest: 1280, ownMtu: undefined });
-    expect(await tryPacketSizes(upTo(1200), "x", tried)).toEqual({ tried, largest: 1200, ownMtu: 1200 });
+    expect(await tryPacketSizes(upTo(1500), "x", tried)).toEqual({ largest: 1280, ownMtu: undefined });
+    expect(await tryPacketSizes(upTo(1200), "x", tried)).toEqual({ largest: 1200, ownMtu: 1200 });
     expect(await tryPacketSizes(answering({ exitCode: 1 }), "x", tried)).toMatchObject({
       largest: undefined,
     });

@@ -77,7 +77,6 @@ describe("TCP 22 and 8006", () => {
 
 describe("packets", () => {
   const sizes = (largest: number | undefined, ownMtu?: number) => ({
-    tried: [1280, 1200, 576],
     largest,
     ownMtu,
   });

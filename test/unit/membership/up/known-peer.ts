@@ -28,7 +28,7 @@ export const WELL: Reach = {
   kind: "tried",
   path: { kind: "direct", via: "192.0.2.1:41641" },
   echoes: { sent: 20, rttMs: Array.from({ length: 20 }, (_, index) => 90 + (index % 3)) },
-  packets: { tried: [1280, 1200, 576], largest: 1280, ownMtu: undefined },
+  packets: { largest: 1280, ownMtu: undefined },
   ports: new Map([
     [22, { kind: "open", ms: 90 }],
     [8006, { kind: "open", ms: 90 }],
