@@ -1,3 +1,4 @@
+import { unix } from "../../host/unix-text.ts";
 import {
   isOn,
   isSameSection,
@@ -8,6 +9,7 @@ import {
   setting,
   withSetting,
 } from "../../pve/files/section-file.ts";
+import { parseCronJob } from "../../pve/guests/backup-jobs.ts";
 import { type StorageIds, storagesNamedIn, withStorageIdsIn } from "../../pve/guests/storage-names.ts";
 import { freeId } from "./storages.ts";
 
@@ -117,4 +119,18 @@ function isForAll(job: Section): boolean {
   if (job.type !== "vzdump" || setting(job, "vmid") !== undefined || setting(job, "pool") !== undefined)
     return false;
   return isOn(job, "all") || setting(job, "exclude") !== undefined;
+}
+
+/**
+ * Converts the lines of vzdump.cron into entries of jobs.cfg, as the web interface does when such a job is edited. Jobs
+ * from before Proxmox VE 7.1 are stored there. Lines that cannot be converted are returned in `left`
+ * (docs/facts/proxmox.md#backups).
+ */
+export function oldJobs(text: string): { readonly jobs: Section[]; readonly left: string[] } {
+  const lines = text.split("\n").filter((line) => !unix(/^(?:\s*$|#|PATH\s*=)/).test(line));
+  const read = lines.map((line, index) => parseCronJob(line, `old-backup-${index + 1}`));
+  return {
+    jobs: read.flatMap((job) => (job?.hasValidSchedule ? job : [])),
+    left: lines.flatMap((line, index) => (read[index]?.hasValidSchedule ? [] : `"${line}" in vzdump.cron`)),
+  };
 }

@@ -18,7 +18,7 @@ import {
 } from "../../pve/files/user-config.ts";
 import { isConfiguredFor } from "../../pve/guests/storage.ts";
 import { storagesNamedIn } from "../../pve/guests/storage-names.ts";
-import { oldJobs } from "../import/old-jobs.ts";
+import { oldJobs } from "../import/jobs.ts";
 import { keyIn } from "../root-keys.ts";
 
 /** A file in the database of /etc/pve. The path is relative, and only READ_FILES have a text. */

@@ -3,7 +3,7 @@
 import type { Reader } from "../../host/host.ts";
 import { unix } from "../../host/unix-text.ts";
 import { readPveFile } from "../files/pve-files.ts";
-import { isOn, listOf, parseSections, type Section, setting } from "../files/section-file.ts";
+import { isOn, listOf, parseSections, setting } from "../files/section-file.ts";
 
 export interface BackupJob {
   /** Such as "backup job nightly". */
@@ -31,7 +31,7 @@ export function parseBackupJobs(jobs: string, cron: string, users: string): Back
       listOf(ids),
     ]),
   );
-  return [...parseSections(jobs), ...parseCron(cron)]
+  return [...parseSections(jobs), ...cron.split("\n").flatMap((line) => parseCronJob(line) ?? [])]
     .filter((job) => job.type === "vzdump" && (setting(job, "enabled") === undefined || isOn(job, "enabled")))
     .map((job) => {
       const [pool, vmid, exclude] = ["pool", "vmid", "exclude"].map((key) => setting(job, key));
@@ -50,21 +50,32 @@ export function parseBackupJobs(jobs: string, cron: string, users: string): Back
 
 const DAYS = ["sun", "mon", "tue", "wed", "thu", "fri", "sat", "sun"];
 
-/** A disabled job has "#vzdump" as its command. */
-function parseCron(text: string): Section[] {
-  const lines = text.matchAll(
-    unix(/^(\d+)\s+(\d+)\s+\*\s+\*\s+(\S+)\s+root\s+(?:\/\S+\/)?vzdump[ \t]+(.*)$/gm),
-  );
-  return [...lines].map(([, minute = "", hour = "", days = "", args = ""]) => {
-    const weekdays = days === "*" ? "" : `${days.replace(/\d/g, (day) => DAYS[Number(day)] ?? day)} `;
-    const options = new Map([["schedule", `${weekdays}${hour.padStart(2, "0")}:${minute.padStart(2, "0")}`]]);
-    const words = args.matchAll(
-      unix(/--?([\w-]+)(?:[=\s]+('[^']*'|"[^"]*"|[^\s-]\S*))?|(?<!\S)(\d[\d,]*)(?!\S)/g),
-    );
-    for (const [, key, value = "1", ids] of words) {
-      if (key) options.set(key, value.replace(/^['"]|['"]$/g, ""));
-      else options.set("vmid", `${options.get("vmid") ?? ""} ${ids}`);
-    }
-    return { type: "vzdump", id: "", settings: [...options] };
-  });
+/**
+ * Parses a line of vzdump.cron, such as `30 2 * * sat root vzdump 100 101 --mode snapshot`, into an entry of jobs.cfg.
+ * Jobs from before Proxmox VE 7.1 are stored there. A disabled job has "#vzdump" as its command.
+ */
+export function parseCronJob(line: string, id = "") {
+  const [, minute, hour = "", weekdays = "", off, args = ""] =
+    unix(/^(\d+)\s+(\d+)\s+\*\s+\*\s+(\S+)\s+root\s+(?:\/\S+\/)?(#)?vzdump(?:\s+(.*))?$/).exec(line) ?? [];
+  if (minute === undefined) return undefined;
+  const days =
+    weekdays === "*" ? "" : weekdays.toLowerCase().replace(/\d+/g, (day) => DAYS[Number(day)] ?? day);
+  const settings: [string, string][] = [
+    ["schedule", `${days && `${days} `}${hour.padStart(2, "0")}:${minute.padStart(2, "0")}`],
+    ["enabled", off === undefined ? "1" : "0"],
+  ];
+  const guests: string[] = [];
+  for (const [, key, quoted = "1", ids] of args.matchAll(CRON_ARGUMENT)) {
+    const value = quoted.replace(unix(/^(['"])(.*)\1$/), "$2");
+    if (key === undefined || key === "vmid") guests.push(ids ?? value);
+    else if (key !== "quiet") settings.push([key, value]);
+  }
+  if (guests.length > 0) settings.push(["vmid", guests.join(",")]);
+  // jobs.cfg writes ranges and steps of weekdays differently from cron.
+  return { type: "vzdump", id, settings, hasValidSchedule: listOf(days).every((day) => DAYS.includes(day)) };
 }
+
+/** An option, whose value may be left out if it is 1, or a list of VMIDs. */
+const CRON_ARGUMENT = unix(
+  /(?<!\S)(?:--?([\w-]+)(?:(?:=|\s+(?=[^\s-]))('[^']*'|"[^"]*"|\S*))?|['"]?(\d[\d,;]*)['"]?(?!\S))/g,
+);

@@ -1,6 +1,5 @@
 import { describe, expect, test } from "bun:test";
-import { mergeJobs } from "../../../../src/membership/import/jobs.ts";
-import { oldJobs } from "../../../../src/membership/import/old-jobs.ts";
+import { mergeJobs, oldJobs } from "../../../../src/membership/import/jobs.ts";
 import { parseSections, putSections, setting } from "../../../../src/pve/files/section-file.ts";
 
 /** pve3 joins; its "nas" becomes "nas-pve3", and the cluster's own "nas" stays with the members. */
@@ -80,4 +79,22 @@ vzdump: old-backup-2
 	mode stop
 `);
   expect(left).toEqual(['"@daily root vzdump 100" in vzdump.cron']);
+});
+
+test.each([
+  ["--all --storage nas", "all 1; storage nas"],
+  ["--all  --storage=nas ", "all 1; storage nas"],
+  ["100 --quiet --mode stop >/var/log/my-backup.log", "mode stop; vmid 100"],
+  ["'100' --vmid 101 --notes-template '- 102'", "notes-template - 102; vmid 100,101"],
+  ["--exclude-path /a --exclude-path /b --all", "exclude-path /a; exclude-path /b; all 1"],
+])("the cron job vzdump %s is imported as %s", (args, expected) => {
+  const [job] = oldJobs(`0 3 * * 6 root vzdump ${args}\n`).jobs;
+  expect(job?.settings.map((pair) => pair.join(" ")).join("; ")).toBe(
+    `schedule sat 03:00; enabled 1; ${expected}`,
+  );
+});
+
+test("a cron job with a range of weekdays is reported instead of being imported", () => {
+  const line = "0 3 * * 1-5 root vzdump 100";
+  expect(oldJobs(line)).toEqual({ jobs: [], left: [`"${line}" in vzdump.cron`] });
 });
