@@ -20,11 +20,16 @@ const node = (await Bun.file("/etc/hostname").text()).trim();
 const host = openHost(localTransport(node), openGate(noJournal), noJournal);
 if (first === "why") {
   const kind = second === "lxc" ? "lxc" : "qemu";
-  console.log((await whyNotRenumbered(host, node, { kind, id: Number(third) })) ?? "it can");
+  console.log(
+    (await whyNotRenumbered(host, node, { tool: kind === "lxc" ? "pct" : "qm", id: Number(third) })) ??
+      "it can",
+  );
 } else {
   const left = await unfinishedRenumbering(host, node);
   const kind = third === "lxc" ? "lxc" : "qemu";
-  const wanted = renumberGuests(node, [{ kind, from: Number(first), to: Number(second) }]);
+  const wanted = renumberGuests(node, [
+    { tool: kind === "lxc" ? "pct" : "qm", from: Number(first), to: Number(second) },
+  ]);
   for (const step of [...(left.length > 0 ? [finishRenumbering(node, left)] : []), wanted]) {
     const holds = await step.check?.(host);
     console.log(holds ? "holds already" : await step.do(host, () => undefined));

@@ -1,6 +1,6 @@
 import { trim, unix } from "../../host/unix-text.ts";
 import { withHostRules } from "../../pve/firewall.ts";
-import { named } from "./format.ts";
+import { named, type PlanLines } from "./format.ts";
 import { freeId } from "./storages.ts";
 
 /** A section of a firewall file, such as "[RULES]", "[IPSET dc]" or "[group web]". */
@@ -15,19 +15,14 @@ interface Part {
 /** Maps "KIND name" on the joining host to the name in the cluster. */
 type NewNames = ReadonlyMap<string, string>;
 
-interface MergedFirewall {
+interface MergedFirewall extends Omit<PlanLines, "comes"> {
   /** The cluster's firewall/cluster.fw. */
   readonly text: string;
   /** The host's datacenter rules that the cluster lacks. They move to the node's own firewall file. */
   readonly rules: readonly string[];
   readonly names: NewNames;
-  /** The new names, as lines for the plan. */
-  readonly renamed: readonly string[];
   /** Whether the firewall is enabled on the host and in the cluster. */
   readonly on: { readonly here: boolean; readonly there: boolean };
-  /** Lines for the plan, as in `Merge`. */
-  readonly holds: readonly string[];
-  readonly left: readonly string[];
 }
 
 /**

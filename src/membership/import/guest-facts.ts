@@ -1,12 +1,11 @@
 import type { Reader } from "../../host/host.ts";
-import { listOf, parseSections, type Section, setting } from "../../pve/files/section-file.ts";
+import { parseSections, type Section } from "../../pve/files/section-file.ts";
 import { type GuestConfig, parseGuestConfig } from "../../pve/guests/config.ts";
 import { type GuestId, readConfigFiles } from "../../pve/guests/guest.ts";
 import { parseVolume, type Volume, volumesOf } from "../../pve/guests/renumber-config.ts";
 import { isAvailableOn, listVolumes } from "../../pve/guests/storage.ts";
+import { holdsDisksOf } from "../../pve/guests/storage-on-node.ts";
 import { listStopped } from "../../pve/guests/vms.ts";
-
-export const KINDS = { qm: "qemu", pct: "lxc" } as const;
 
 /** A guest of the joining host. */
 export interface LocalGuest extends GuestId, GuestConfig {
@@ -31,7 +30,8 @@ export async function readGuestFacts(reader: Reader, node: string): Promise<Gues
   const storages = await readStorages(reader);
   const renaming = storages.filter(
     (storage) =>
-      RENAMING.includes(storage.type ?? "") && (holdsDisksOf(storage, "qm") || holdsDisksOf(storage, "pct")),
+      RENAMING.includes(storage.type ?? "") &&
+      (holdsDisksOf(storage, { tool: "qm" }) || holdsDisksOf(storage, { tool: "pct" })),
   );
   const lists = renaming.map(async (storage) => {
     const { id } = storage;
@@ -48,19 +48,10 @@ export async function readStorages(reader: Reader): Promise<Section[]> {
   return parseSections((await reader.text("/etc/pve/storage.cfg")) ?? "");
 }
 
-/** Whether a storage allows the disks of VMs, or of containers. Proxmox lists only the content that it allows. */
-export function holdsDisksOf(storage: Section, tool: GuestId["tool"]): boolean {
-  return listOf(setting(storage, "content") ?? "images,rootdir").includes(
-    tool === "qm" ? "images" : "rootdir",
-  );
-}
-
 /** Throws E_COMMAND_FAILED if Proxmox does not say which guests run. */
 export async function readLocalGuests(reader: Reader, node: string): Promise<LocalGuest[]> {
   const files = await readConfigFiles(reader, node);
-  const lists = [...new Set(files.map(({ tool }) => tool))].map((tool) =>
-    listStopped(reader, node, KINDS[tool]),
-  );
+  const lists = [...new Set(files.map(({ tool }) => tool))].map((tool) => listStopped(reader, node, tool));
   const stopped = new Set((await Promise.all(lists)).flat());
   return files.map((file) => {
     const config = parseGuestConfig(file.text);

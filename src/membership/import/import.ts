@@ -19,9 +19,9 @@ import { AUTHORITY, readLeftCluster } from "../../model/records/left-cluster.ts"
 import { readGuestNumbers, readPve } from "../../pve/files/pve-files.ts";
 import { changePve, type PveChange } from "../../pve/files/write.ts";
 import { parseGuestConfig } from "../../pve/guests/config.ts";
-import { configFolders } from "../../pve/guests/guest.ts";
+import { configFolders, relativeConfigPath } from "../../pve/guests/guest.ts";
 import { renameInBackupDefaults, withStorageIds } from "../../pve/guests/storage-names.ts";
-import { FOLDERS, type Guest, guestList, type Merge, mergePve, withoutChanges } from "./merge.ts";
+import { type Guest, guestList, type Merge, mergePve, withoutChanges } from "./merge.ts";
 import { readOtherFiles } from "./not-imported.ts";
 import { type Clash, clashError, importObstacles } from "./obstacles.ts";
 import { probeServers } from "./storage-servers.ts";
@@ -171,8 +171,10 @@ export async function finishImport(host: Host): Promise<string | undefined> {
   const put = new Map(record.changes.flat().map(({ path, is }) => [path, is]));
   const storages = new Map(record.storages);
   const changes = [...(await lastGuests(host, record.at))].flatMap(([id, last]): PveChange[] => {
-    const folder = parseGuestConfig(last).settings.has("rootfs") ? FOLDERS.lxc : FOLDERS.qemu;
-    const path = `nodes/${node}/${folder}/${id}.conf`;
+    const path = relativeConfigPath(
+      { id, tool: parseGuestConfig(last).settings.has("rootfs") ? "pct" : "qm" },
+      node,
+    );
     const is = withStorageIds(last, storages);
     return is === put.get(path) ? [] : [{ path, was: put.get(path), is }];
   });

@@ -11,6 +11,7 @@ import {
 } from "../../pve/files/section-file.ts";
 import { parseCronJob } from "../../pve/guests/backup-jobs.ts";
 import { type StorageIds, storagesNamedIn, withStorageIdsIn } from "../../pve/guests/storage-names.ts";
+import type { PlanLines } from "./format.ts";
 import { freeId } from "./storages.ts";
 
 interface Joiner {
@@ -28,14 +29,11 @@ interface Joiner {
   readonly pools: ReadonlyMap<string, string>;
 }
 
-interface MergedJobs {
+interface MergedJobs extends Pick<PlanLines, "holds" | "left"> {
   /** The cluster's jobs.cfg. */
   readonly text: string;
   /** The number of imported backup jobs. */
   readonly added: number;
-  /** Lines for the plan, as in `Merge`. */
-  readonly holds: readonly string[];
-  readonly left: readonly string[];
 }
 
 /**

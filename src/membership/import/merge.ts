@@ -6,9 +6,10 @@ import type { PveFiles } from "../../pve/files/pve-files.ts";
 import { parseSections, putSections } from "../../pve/files/section-file.ts";
 import type { PveChange } from "../../pve/files/write.ts";
 import { parseGuestConfig } from "../../pve/guests/config.ts";
+import { type GuestId, relativeConfigPath } from "../../pve/guests/guest.ts";
 import { withStorageIds } from "../../pve/guests/storage-names.ts";
 import { importedHostFirewall, isFirewallOn, mergeFirewall, withFirewallNames } from "./firewall-settings.ts";
-import { named, pairs } from "./format.ts";
+import { named, type PlanLines } from "./format.ts";
 import { mergeJobs, oldJobs } from "./jobs.ts";
 import { mergeLogins } from "./logins.ts";
 import { mergeMappings } from "./mappings.ts";
@@ -21,27 +22,17 @@ import { addSections, idsOf } from "./sections.ts";
 import { mergeStorages } from "./storages.ts";
 import { mergeUsers } from "./users.ts";
 
-export interface Guest {
-  readonly id: string;
-  readonly kind: "qemu" | "lxc";
+export interface Guest extends GuestId {
   readonly name: string;
 }
 
 /** The result of merging a joining host's /etc/pve into the cluster's. */
-export interface Merge {
+export interface Merge extends PlanLines {
   /** The changes to the cluster's files, in groups that must be written in this order. */
   readonly changes: readonly (readonly PveChange[])[];
   readonly guests: readonly Guest[];
   /** Maps the ID of each storage on the host to its ID in the cluster. */
   readonly storages: ReadonlyMap<string, string>;
-  /**
-   * Lines for the plan: what is imported besides the guests, what is renamed, what applies to this host from now on
-   * (`holds`), and what is not imported (`left`).
-   */
-  readonly comes: readonly string[];
-  readonly renamed: readonly string[];
-  readonly holds: readonly string[];
-  readonly left: readonly string[];
   /** Sentences for the plan about logins that change, and the protections of logins that the join would remove. */
   readonly logins: readonly string[];
   readonly weakened: readonly string[];
@@ -79,6 +70,12 @@ export function mergePve(
   const renamed: string[] = [];
   const holds: string[] = [];
   const left: string[] = [];
+  const report = (lines: Partial<PlanLines>) => {
+    comes.push(...(lines.comes ?? []));
+    renamed.push(...(lines.renamed ?? []));
+    holds.push(...(lines.holds ?? []));
+    left.push(...(lines.left ?? []));
+  };
   const mine = (path: string) => own.get(path) ?? "";
   const theirs = (path: string) => after.get(path) ?? cluster.get(path) ?? "";
   const put = (path: string, text: string | undefined) => {
@@ -90,21 +87,18 @@ export function mergePve(
   put("storage.cfg", storages.text);
   for (const [path, text] of storages.secrets) put(path, text);
   comes.push(...named("storage", storages.added));
-  renamed.push(...storages.renamed);
-  holds.push(...storages.holds);
-  left.push(...storages.left);
+  report(storages);
 
   const add = (path: string, what: string) => {
     const merged = addSections(mine(path), theirs(path), { what });
     put(path, merged.text);
-    comes.push(...named(what, merged.added));
-    left.push(...merged.left);
+    report(merged);
   };
 
   const realms = mergeRealms(mine("domains.cfg"), theirs("domains.cfg"), before?.get("domains.cfg"));
   put("domains.cfg", realms.text);
   comes.push(...named("authentication realm", realms.added));
-  left.push(...realms.left);
+  report(realms);
   // Proxmox still reads the directory in which earlier versions kept these passwords.
   for (const id of realms.added)
     put(`priv/realm/${id}.pw`, own.get(`priv/realm/${id}.pw`) ?? own.get(`priv/ldap/${id}.pw`));
@@ -125,19 +119,18 @@ export function mergePve(
   put("priv/tfa.cfg", logins.secondFactors);
   for (const [kind, all] of Map.groupBy(users.added, (one) => one))
     comes.push(counted(all.length, KINDS[kind] ?? kind));
-  renamed.push(...users.renamed, ...pairs("pool", users.pools));
-  holds.push(...users.holds);
-  left.push(...users.left, ...logins.left);
+  report(users);
+  for (const [old, now] of users.pools) if (old !== now) renamed.push(`pool "${old}" becomes "${now}"`);
+  report(logins);
 
   const old = oldJobs(mine("vzdump.cron"));
-  left.push(...old.left);
+  report(old);
   const jobs = mergeJobs(putSections(mine("jobs.cfg"), old.jobs), theirs("jobs.cfg"), {
     ...{ node, members, guests: guests.map(({ id }) => id), storages, pools: users.pools },
   });
   put("jobs.cfg", jobs.text);
   if (jobs.added > 0) comes.push(counted(jobs.added, "backup job"));
-  holds.push(...jobs.holds);
-  left.push(...jobs.left);
+  report(jobs);
   for (const path of ["mapping/pci.cfg", "mapping/usb.cfg", "mapping/directory.cfg"]) {
     const devices = mergeMappings(mine(path), theirs(path), node);
     put(path, devices.text);
@@ -145,15 +138,11 @@ export function mergePve(
   }
   const firewall = mergeFirewall(mine("firewall/cluster.fw"), theirs("firewall/cluster.fw"), node);
   put("firewall/cluster.fw", firewall.text);
-  renamed.push(...firewall.renamed);
-  holds.push(...firewall.holds);
-  left.push(...firewall.left);
+  report(firewall);
   const withNames = (rules: string) => withFirewallNames(rules, firewall.names);
   const networks = mergeNetworks(mine, theirs, { node, withNames });
   for (const [path, text] of networks.files) put(path, text);
-  comes.push(...networks.comes);
-  holds.push(...networks.holds);
-  left.push(...networks.left);
+  report(networks);
   add("virtual-guest/cpu-models.conf", "CPU model");
   add("priv/acme/plugins.cfg", "ACME plugin");
   for (const path of own.keys()) {
@@ -172,8 +161,8 @@ export function mergePve(
   const hostRules = importedHostFirewall(mine(`${home}host.fw`), firewall);
   if (hostRules !== "") put(`${home}host.fw`, hostRules);
   const withRules: string[] = [];
-  for (const { id, kind } of guests) {
-    const path = `${home}${FOLDERS[kind]}/${id}.conf`;
+  for (const { id, tool } of guests) {
+    const path = relativeConfigPath({ id, tool }, node);
     put(path, withStorageIds(mine(path), storages.ids));
     const rules = own.get(`firewall/${id}.fw`);
     if (rules === undefined) continue;
@@ -237,8 +226,6 @@ export function withoutChanges(files: PveFiles, changes: readonly PveChange[]): 
   return before;
 }
 
-export const FOLDERS = { qemu: "qemu-server", lxc: "lxc" } as const;
-
 /** Returns a text such as "guests 100, 103", or undefined if there are none. */
 export function guestList(ids: readonly string[]): string | undefined {
   return ids.length === 0 ? undefined : formatGuests(ids);
@@ -250,7 +237,7 @@ export function guestsOf(files: PveFiles, node: string): Guest[] {
     const [, owner, folder, id] = /^nodes\/([^/]+)\/(qemu-server|lxc)\/(\d+)\.conf$/.exec(path) ?? [];
     if (owner !== node || id === undefined) return [];
     const { name = "" } = parseGuestConfig(text);
-    return [{ id, kind: folder === "lxc" ? "lxc" : "qemu", name }];
+    return [{ id, tool: folder === "lxc" ? "pct" : "qm", name }];
   });
   return guests.sort((a, b) => Number(a.id) - Number(b.id));
 }

@@ -1,6 +1,7 @@
 import { trim } from "../../host/unix-text.ts";
 import { listOf } from "../../pve/files/section-file.ts";
 import { type Entry, parseUserConfig } from "../../pve/files/user-config.ts";
+import type { PlanLines } from "./format.ts";
 import { freeId } from "./storages.ts";
 
 /** The files in /etc/pve that define users and their permissions. */
@@ -29,7 +30,7 @@ export interface Joiner {
 }
 
 /** The identities of the host's users, groups, tokens and roles in the cluster. */
-export interface People {
+export interface People extends Pick<PlanLines, "renamed" | "left"> {
   /**
    * Names are written as in permissions: "bob@pve", "bob@pve!backup", "@admins". A name that is missing here is not
    * imported.
@@ -38,9 +39,6 @@ export interface People {
   /** A role's name in the cluster, or undefined if that name is a different role there. */
   readonly roleOf: (role: string) => string | undefined;
   readonly added: readonly NewEntry[];
-  /** Lines for the plan, as in `Merge`. */
-  readonly renamed: readonly string[];
-  readonly left: readonly string[];
 }
 
 type NewEntry = Pick<Entry, "kind" | "name" | "fields">;

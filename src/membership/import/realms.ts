@@ -7,17 +7,16 @@ import {
   setting,
   withSetting,
 } from "../../pve/files/section-file.ts";
+import type { PlanLines } from "./format.ts";
 import { isGlobalAddress } from "./same-storage.ts";
 
-interface MergedRealms {
+interface MergedRealms extends Pick<PlanLines, "left"> {
   /** The cluster's domains.cfg. */
   readonly text: string;
   readonly added: readonly string[];
   /** The realms that use the same directory on both sides, and those that may use a different one in the cluster. */
   readonly same: ReadonlySet<string>;
   readonly others: ReadonlySet<string>;
-  /** What is not imported, as lines for the plan. */
-  readonly left: readonly string[];
 }
 
 /**

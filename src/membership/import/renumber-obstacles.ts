@@ -4,14 +4,8 @@ import { allVolumesOf, replaceVolumes, snapshotNames } from "../../pve/guests/co
 import { moveVolumeCommand } from "../../pve/guests/guest.ts";
 import type { Volume } from "../../pve/guests/renumber-config.ts";
 import { storageOf } from "../../pve/guests/storage.ts";
-import {
-  allVolumes,
-  type GuestFacts,
-  holdsDisksOf,
-  type LocalGuest,
-  placeOf,
-  RENAMING,
-} from "./guest-facts.ts";
+import { holdsDisksOf } from "../../pve/guests/storage-on-node.ts";
+import { allVolumes, type GuestFacts, type LocalGuest, placeOf, RENAMING } from "./guest-facts.ts";
 import { isOnNetwork } from "./same-storage.ts";
 import { chainSnapshots } from "./volume-chains.ts";
 
@@ -68,7 +62,7 @@ function volumeObstacles(facts: GuestFacts, guest: LocalGuest, volume: Volume): 
     const why = `${disk} is on a storage that cannot be listed (${listed})`;
     return [{ why, fix: `make the storage available, and check it: pvesm list ${storage.id}` }];
   }
-  if (holdsDisksOf(storage, guest.tool) && !listed?.some((one) => placeOf(one) === placeOf(volume)))
+  if (holdsDisksOf(storage, guest) && !listed?.some((one) => placeOf(one) === placeOf(volume)))
     return [{ why: `${disk} cannot be found`, fix: forget }];
   return [...fileClones(facts, storage, volume), ...pathReferences(facts, volume)];
 }

@@ -5,7 +5,7 @@ import type { Step } from "../../host/step.ts";
 import { unix } from "../../host/unix-text.ts";
 import { parseSections } from "../../pve/files/section-file.ts";
 import { updatePveFile } from "../../pve/files/write.ts";
-import { configPath, readConfigFiles } from "../../pve/guests/guest.ts";
+import { configPath, type GuestId, readConfigFiles } from "../../pve/guests/guest.ts";
 import {
   renumberConfig,
   renumberJobs,
@@ -15,26 +15,25 @@ import {
   volumesOf,
 } from "../../pve/guests/renumber-config.ts";
 import { syncDisk } from "../../pve/publish-address.ts";
-import { KINDS, type LocalGuest, readGuestFacts } from "./guest-facts.ts";
+import { type LocalGuest, readGuestFacts } from "./guest-facts.ts";
 import MOVE_DISKS from "./move-disks.pl" with { type: "text" };
 import { affectedBy, diskObstacles } from "./renumber-obstacles.ts";
 import { idsOf } from "./sections.ts";
 
 /** A new VMID for a guest of this host. */
 export interface Renumbering {
-  readonly kind: "qemu" | "lxc";
+  readonly tool: GuestId["tool"];
   readonly from: number;
   /** It must be free on this host and in the cluster. */
   readonly to: number;
 }
 
 interface GuestNumber {
-  readonly kind: Renumbering["kind"];
+  readonly tool: Renumbering["tool"];
   readonly id: number;
 }
 
-const TOOLS = { qemu: "qm", lxc: "pct" } as const;
-const NOUNS = { qemu: "VM", lxc: "container" } as const;
+const NOUNS = { qm: "VM", pct: "container" } as const;
 
 /**
  * Gives stopped guests of a standalone host new VMIDs and renames their disks, because a disk with its old name would
@@ -42,7 +41,7 @@ const NOUNS = { qemu: "VM", lxc: "container" } as const;
  */
 export function renumberGuests(node: string, renumberings: readonly Renumbering[]): Step {
   const list = renumberings
-    .map(({ kind, from, to }) => `${formatGuest({ kind, id: from })} -> ${to}`)
+    .map(({ tool, from, to }) => `${formatGuest({ tool, id: from })} -> ${to}`)
     .join(", ");
   return {
     name: "renumber",
@@ -51,21 +50,21 @@ export function renumberGuests(node: string, renumberings: readonly Renumbering[
     usually: "usually 5 s per guest",
     check: async (host) => {
       const left = await Promise.all(
-        renumberings.map(({ kind, from }) => host.text(configFile(node, from, kind))),
+        renumberings.map(({ tool, from }) => host.text(configFile(node, from, tool))),
       );
       return left.every((config) => config === undefined);
     },
     do: async (host, onProgress) => {
-      for (const { kind, from, to } of renumberings) {
-        const config = await host.text(configFile(node, from, kind));
+      for (const { tool, from, to } of renumberings) {
+        const config = await host.text(configFile(node, from, tool));
         if (config === undefined) continue;
-        const guest = { kind, id: from };
+        const guest = { tool, id: from };
         const why = numberToBe(config) === undefined && (await whyNotRenumbered(host, node, guest));
         if (why) throw failed(guest, to, why);
         onProgress(`${formatGuest(guest)} -> ${to}`);
         const what = `give ${formatGuest(guest)} the number ${to}`;
         const change = { what, undo: `the same from ${to} to ${from}` };
-        await host.change(change, (writer) => renumber(writer, node, { kind, from, to }));
+        await host.change(change, (writer) => renumber(writer, node, { tool, from, to }));
       }
       return list;
     },
@@ -76,7 +75,7 @@ export function renumberGuests(node: string, renumberings: readonly Renumbering[
 export async function unfinishedRenumbering(reader: Reader, node: string): Promise<Renumbering[]> {
   return (await readConfigFiles(reader, node)).flatMap(({ id, tool, text }): Renumbering[] => {
     const to = numberToBe(text);
-    return to === undefined ? [] : [{ kind: KINDS[tool], from: Number(id), to }];
+    return to === undefined ? [] : [{ tool, from: Number(id), to }];
   });
 }
 
@@ -91,10 +90,10 @@ export function finishRenumbering(node: string, renumberings: readonly Renumberi
 export async function whyNotRenumbered(
   reader: Reader,
   node: string,
-  { kind, id }: GuestNumber,
+  { tool, id }: GuestNumber,
 ): Promise<string | undefined> {
   const facts = await readGuestFacts(reader, node);
-  const guest = facts.guests.find((one) => one.id === `${id}` && one.tool === TOOLS[kind]);
+  const guest = facts.guests.find((one) => one.id === `${id}` && one.tool === tool);
   if (!guest) return "it does not exist on this host";
   const affected = affectedBy(facts, guest);
   const subject = (one: LocalGuest) =>
@@ -116,9 +115,9 @@ export async function whyNotRenumbered(
  * names the new VMID, so that the next run can finish an interrupted one.
  */
 async function renumber(writer: Writer, node: string, renumbering: Renumbering): Promise<void> {
-  const { kind, from, to } = renumbering;
-  const config = (await writer.text(configFile(node, from, kind))) ?? "";
-  const there = await writer.text(configFile(node, to, kind));
+  const { tool, from, to } = renumbering;
+  const config = (await writer.text(configFile(node, from, tool))) ?? "";
+  const there = await writer.text(configFile(node, to, tool));
   const isMoved = numberToBe(config) === to && there !== undefined && there !== reserved(renumbering);
   if (!isMoved) await moveDisks(writer, config, renumbering);
   // Linked clones, and guests that share one of the disks, name them too.
@@ -132,16 +131,16 @@ async function renumber(writer: Writer, node: string, renumbering: Renumbering):
     ["/etc/pve/user.cfg", renumberUsers],
   ] as const)
     await updatePveFile(writer, path, (text) => text && edit(text, from, to));
-  await updatePveFile(writer, configFile(node, from, kind), () => undefined);
+  await updatePveFile(writer, configFile(node, from, tool), () => undefined);
   await syncDisk(writer);
 }
 
 async function moveDisks(writer: Writer, config: string, renumbering: Renumbering): Promise<void> {
-  const { kind, from, to } = renumbering;
+  const { tool, from, to } = renumbering;
   const free = withoutMark(config);
   const own = volumesOf(free).filter(({ owner }) => owner === from);
   const disks = own.flatMap(({ id }) => [id, renumberVolume(id, from, to)]);
-  const argv: Argv = ["perl", "-e", MOVE_DISKS, TOOLS[kind], `${from}`, `${to}`, ...disks];
+  const argv: Argv = ["perl", "-e", MOVE_DISKS, tool, `${from}`, `${to}`, ...disks];
   const texts = [
     config,
     mark(renumbering) + free,
@@ -149,13 +148,13 @@ async function moveDisks(writer: Writer, config: string, renumbering: Renumberin
     renumberConfig(free, from, to),
     reserved(renumbering),
   ];
-  const failure = (_: string, likely: string) => failed({ kind, id: from }, to, likely);
+  const failure = (_: string, likely: string) => failed({ tool, id: from }, to, likely);
   await runOrThrow(writer, argv, failure, { input: texts.join("\0"), timeoutMs: 300_000 });
 }
 
 /** These lines precede a configuration while its disks are renamed. Proxmox neither starts nor changes a locked guest. */
-function mark({ kind, to }: Renumbering): string {
-  return `#tailmox is giving this ${NOUNS[kind]} the number ${to}, and "tailmox up" finishes it\nlock: migrate\n`;
+function mark({ tool, to }: Renumbering): string {
+  return `#tailmox is giving this ${NOUNS[tool]} the number ${to}, and "tailmox up" finishes it\nlock: migrate\n`;
 }
 
 const MARK = unix(/^#tailmox is giving this (?:VM|container) the number (\d+).*\n/m);
@@ -174,8 +173,8 @@ function withoutMark(config: string): string {
  * This configuration reserves the new VMID, because a guest that was created with it meanwhile would own the renamed
  * disks.
  */
-function reserved({ kind, from }: Renumbering): string {
-  return `#tailmox is giving this number to ${NOUNS[kind]} ${from}, and "tailmox up" finishes it\nlock: create\n`;
+function reserved({ tool, from }: Renumbering): string {
+  return `#tailmox is giving this number to ${NOUNS[tool]} ${from}, and "tailmox up" finishes it\nlock: create\n`;
 }
 
 function failed(guest: GuestNumber, to: number, likely: string): UserError {
@@ -185,10 +184,10 @@ function failed(guest: GuestNumber, to: number, likely: string): UserError {
   });
 }
 
-function formatGuest({ kind, id }: GuestNumber): string {
-  return `${NOUNS[kind]} ${id}`;
+function formatGuest({ tool, id }: GuestNumber): string {
+  return `${NOUNS[tool]} ${id}`;
 }
 
-function configFile(node: string, id: number, kind: Renumbering["kind"]): string {
-  return configPath({ id: `${id}`, tool: TOOLS[kind] }, node);
+function configFile(node: string, id: number, tool: GuestId["tool"]): string {
+  return configPath({ id: `${id}`, tool }, node);
 }

@@ -7,7 +7,7 @@ import { ensureStep, type Step } from "../../host/step.ts";
 import { openState, replaceState } from "../../model/records/access.ts";
 import { RESTARTS_STATE, type Restart } from "../../model/records/before-join.ts";
 import { isRunning, shutDownGuest, startGuest } from "../../pve/guests/guests.ts";
-import { KINDS, readLocalGuests } from "./guest-facts.ts";
+import { readLocalGuests } from "./guest-facts.ts";
 import {
   finishRenumbering,
   type Renumbering,
@@ -60,9 +60,9 @@ export async function planInterruptedRenumbering(host: Host, node: string): Prom
         await ensureStep(finish, host, onProgress);
         // A guest that is still off is spared a second shutdown.
         for (const { id, tool, to } of guests) {
-          const [kind, from] = [KINDS[tool], Number(id)];
-          if (to !== undefined && !(await whyNotRenumbered(host, node, { kind, id: from })))
-            await renumberGuests(node, [{ kind, from, to }]).do(host, onProgress);
+          const from = Number(id);
+          if (to !== undefined && !(await whyNotRenumbered(host, node, { tool, id: from })))
+            await renumberGuests(node, [{ tool, from, to }]).do(host, onProgress);
         }
       }),
   };

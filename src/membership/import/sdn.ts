@@ -10,16 +10,12 @@ import {
   setting,
   withSetting,
 } from "../../pve/files/section-file.ts";
-import { named } from "./format.ts";
+import { named, type PlanLines } from "./format.ts";
 import { addSections, idsOf } from "./sections.ts";
 
-interface MergedNetworks {
+interface MergedNetworks extends Omit<PlanLines, "renamed"> {
   /** The new texts of the cluster's files, by path. */
   readonly files: ReadonlyMap<string, string>;
-  /** Lines for the plan, as in `Merge`. */
-  readonly comes: readonly string[];
-  readonly holds: readonly string[];
-  readonly left: readonly string[];
 }
 
 /** Returns the text of a file below /etc/pve, or "" if there is none. */
@@ -50,7 +46,7 @@ export function mergeNetworks(own: TextOf, cluster: TextOf, { node, withNames }:
   const add = (path: string, what: string, from: string, how = {}) => {
     const merged = addSections(from, cluster(path), { what, ...how });
     if (merged.added.length > 0) files.set(path, merged.text);
-    return { ...merged, comes: named(what, merged.added) };
+    return merged;
   };
   const needed = Object.entries(NEEDED).map(([path, what]) => add(path, what, own(path)));
   const zones = add("sdn/zones.cfg", "network zone", own("sdn/zones.cfg"), {

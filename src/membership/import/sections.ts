@@ -1,14 +1,12 @@
 import { isSameSection, parseSections, putSections, type Section } from "../../pve/files/section-file.ts";
-import { named } from "./format.ts";
+import { named, type PlanLines } from "./format.ts";
 
-interface AddedSections {
+interface AddedSections extends Pick<PlanLines, "comes" | "left"> {
   /** The cluster's file. */
   readonly text: string;
   readonly added: readonly string[];
   /** The IDs under which the cluster has a different entry. */
   readonly others: readonly string[];
-  /** What is not imported, as lines for the plan. */
-  readonly left: readonly string[];
 }
 
 interface AddOptions {
@@ -25,8 +23,8 @@ export function addSections(
   { what, change = (section) => section, isSame = isSameSection }: AddOptions,
 ): AddedSections {
   const there = new Map(parseSections(cluster).map((section) => [section.id, section]));
-  // Every cluster has the realms "pam" and "pve", even if its file does not list them.
-  const all = parseSections(own).filter(({ type }) => type !== "pam" && type !== "pve");
+  // Every cluster has the built-in IPAM "pve", even if its file does not list it.
+  const all = parseSections(own).filter(({ type }) => type !== "pve");
   const added = all.filter(({ id }) => !there.has(id));
   const others = all.filter((section) => {
     const same = there.get(section.id);
@@ -35,6 +33,7 @@ export function addSections(
   return {
     text: added.length > 0 ? putSections(cluster, added.map(change)) : cluster,
     added: idsOf(added),
+    comes: named(what, idsOf(added)),
     others: idsOf(others),
     left: named(what, idsOf(others)).map(
       (label) => `${label}: the cluster has a different one with the same name`,

@@ -10,7 +10,7 @@ import {
 import { extendedTo, isConfiguredFor } from "../../pve/guests/storage.ts";
 import { isSameLocation, mountOf } from "../../pve/guests/storage-location.ts";
 import { type StorageIds, withStorageIdsIn } from "../../pve/guests/storage-names.ts";
-import { named } from "./format.ts";
+import { named, type PlanLines } from "./format.ts";
 import { isOffered, isOnNetwork, isSameStorage, NOTHING_SEEN, type SeenServers } from "./same-storage.ts";
 import { idsOf } from "./sections.ts";
 
@@ -23,7 +23,7 @@ interface Joiner {
   readonly before?: string | undefined;
 }
 
-interface MergedStorages {
+interface MergedStorages extends Omit<PlanLines, "comes"> {
   /** The cluster's storage.cfg. */
   readonly text: string;
   /** The passwords and keys of the imported storages, by their paths in the cluster. */
@@ -33,10 +33,6 @@ interface MergedStorages {
   readonly added: readonly string[];
   /** The cluster's IDs of all storages that the host can use afterwards. */
   readonly here: ReadonlySet<string>;
-  /** Lines for the plan, as in `Merge`. */
-  readonly renamed: readonly string[];
-  readonly holds: readonly string[];
-  readonly left: readonly string[];
 }
 
 /**

@@ -9,20 +9,17 @@ import {
   singleRights,
   withoutGone,
 } from "../../pve/files/user-config.ts";
+import type { PlanLines } from "./format.ts";
 import { type Joiner, type People, type UserFiles, whoIsWho } from "./people.ts";
 import { type PoolNames, poolNames } from "./pools.ts";
 
-interface MergedUsers extends UserFiles {
+interface MergedUsers extends UserFiles, Omit<PlanLines, "comes"> {
   /** The host's users, groups and tokens that the cluster has afterwards. */
   readonly known: ReadonlySet<string>;
   /** Maps the names of the host's pools to their names in the cluster. */
   readonly pools: ReadonlyMap<string, string>;
   /** The kind of each imported entry, such as "user" or "token". */
   readonly added: readonly string[];
-  /** Lines for the plan, as in `Merge`. */
-  readonly renamed: readonly string[];
-  readonly holds: readonly string[];
-  readonly left: readonly string[];
 }
 
 /**

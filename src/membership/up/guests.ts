@@ -5,7 +5,6 @@ import { startupOf } from "../../pve/guests/config.ts";
 import {
   allVolumes,
   type GuestFacts,
-  KINDS,
   type LocalGuest,
   placeOf,
   readGuestFacts,
@@ -102,7 +101,7 @@ function assignFreeVmids(
     let to = 100;
     while (used.has(to)) to++;
     used.add(to);
-    return { kind: KINDS[tool], from: Number(id), to };
+    return { tool, from: Number(id), to };
   });
 }
 

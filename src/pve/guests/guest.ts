@@ -53,8 +53,12 @@ export type GuestId = Pick<GuestSetup, "id" | "tool">;
 
 const FOLDERS = { qm: "qemu-server", pct: "lxc" } as const;
 
-export function configPath({ id, tool }: GuestId, node: string): string {
-  return `/etc/pve/nodes/${node}/${FOLDERS[tool]}/${id}.conf`;
+export function configPath(guest: GuestId, node: string): string {
+  return `/etc/pve/${relativeConfigPath(guest, node)}`;
+}
+
+export function relativeConfigPath({ id, tool }: GuestId, node: string): string {
+  return `nodes/${node}/${FOLDERS[tool]}/${id}.conf`;
 }
 
 /** What HA calls a guest, such as "vm:100". */

@@ -45,6 +45,7 @@ export function thinStoragesOn(storages: readonly Storage[], node: string): Stor
   return own.filter((one) => one === own.find((other) => Bun.deepEquals(thinPoolIn(one), thinPoolIn(other))));
 }
 
+/** Whether a storage allows the disks of VMs, or of containers. Proxmox lists only the content that it allows. */
 export function holdsDisksOf(storage: Section, { tool }: Pick<GuestId, "tool">): boolean {
   return listOf(setting(storage, "content") ?? "images,rootdir").includes(
     tool === "qm" ? "images" : "rootdir",

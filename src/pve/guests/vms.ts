@@ -14,7 +14,7 @@ import {
   volumesOf,
 } from "./config.ts";
 import { sizeOf } from "./disk-size.ts";
-import { readConfigFiles } from "./guest.ts";
+import { type GuestId, readConfigFiles } from "./guest.ts";
 
 export interface VmRow {
   readonly vmid: number;
@@ -103,7 +103,8 @@ export async function readPower(reader: Reader, node: string, vmid: number): Pro
 }
 
 /** The VMIDs of a node's VMs, or of its containers, that Proxmox reports as stopped. Throws E_COMMAND_FAILED. */
-export async function listStopped(reader: Reader, node: string, kind: "qemu" | "lxc"): Promise<string[]> {
+export async function listStopped(reader: Reader, node: string, tool: GuestId["tool"]): Promise<string[]> {
+  const kind = tool === "qm" ? "qemu" : "lxc";
   const rows = await pveshGet(reader, z.array(rowJson.extend(powerJson.shape)), `/nodes/${node}/${kind}`);
   return rows.flatMap(({ vmid, status }) => (status === "stopped" ? `${vmid}` : []));
 }

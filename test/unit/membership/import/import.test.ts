@@ -42,7 +42,7 @@ test("an import is recorded on the host before the cluster is changed", async ()
   const { host, member, log, run } = joining({
     tasks: [{ type: "vncshell", upid: "UPID:pve2:1:2:3:vncshell::root@pam:" }],
   });
-  expect(await run()).toEqual([{ id: "100", kind: "qemu", name: "web" }]);
+  expect(await run()).toEqual([{ id: "100", tool: "qm", name: "web" }]);
   expect(log).toEqual([
     "record what is imported into the cluster",
     'put the guests and settings of pve2 into "home"',

@@ -61,8 +61,8 @@ function hostWith(guests: Record<string, string>, { running = [], more = {}, sto
 }
 
 function whyNot(guests: Record<string, string>, circumstances?: Circumstances) {
-  const kind = CONTAINER in guests ? "lxc" : "qemu";
-  return whyNotRenumbered(hostWith(guests, circumstances), "pve1", { kind, id: 105 });
+  const tool = CONTAINER in guests ? "pct" : "qm";
+  return whyNotRenumbered(hostWith(guests, circumstances), "pve1", { tool, id: 105 });
 }
 
 const ROOT = "rootfs: local-zfs:subvol-105-disk-0\n";
@@ -176,7 +176,7 @@ test("an interrupted renumbering is found in the configuration, even after it wa
   const mark = '#tailmox is giving this VM the number 110, and "tailmox up" finishes it\n';
   for (const config of [`${mark}lock: migrate\nname: x\n`, `#mine\n${mark}memory: 5\nname: x\n`]) {
     expect(await unfinishedRenumbering(hostWith({ [VM]: config }), "pve1")).toEqual([
-      { kind: "qemu", from: 105, to: 110 },
+      { tool: "qm", from: 105, to: 110 },
     ]);
   }
   expect(await unfinishedRenumbering(hostWith({ [VM]: "lock: migrate\nname: x\n" }), "pve1")).toEqual([]);

@@ -265,7 +265,7 @@ describe.each(["a kill", "a power failure"])("after %s at any change", (event) =
   test("of a renumbering, the next run starts the guest", async () => {
     const step = renumberWithRestart(
       "pve2",
-      [{ kind: "qemu", from: 100, to: 101 }],
+      [{ tool: "qm", from: 100, to: 101 }],
       [{ id: "100", tool: "qm", to: 101 }],
     );
     const kills = await killAtEachChange(LAYOUT, async (sim, interrupted) => {

@@ -58,6 +58,7 @@ sub run_command {
 
 type Files = Readonly<Record<string, string>>;
 type Kind = "qemu" | "lxc";
+const TOOLS = { qemu: "qm", lxc: "pct" } as const;
 
 const COMMON: Files = {
   "etc/pve/firewall/105.fw": "rules\n",
@@ -193,7 +194,7 @@ async function filesOf(root: string): Promise<Record<string, string>> {
 
 /** Gives whether the run was cut at all. What it left is finished as the beginning of the next one does it. */
 async function cutAndFinish(kind: Kind, root: string, cut: Cut): Promise<boolean> {
-  const step = renumberGuests("pve1", [{ kind, from: 105, to: 110 }]);
+  const step = renumberGuests("pve1", [{ tool: TOOLS[kind], from: 105, to: 110 }]);
   const first = await step.do(hostAt(root, cut), () => undefined).catch(() => undefined);
   const host = hostAt(root);
   const left = await unfinishedRenumbering(host, "pve1");
@@ -216,7 +217,7 @@ describe.each<Kind>(["qemu", "lxc"])("the renumbering of a guest of the type %s"
   );
 
   test("is reverted if any rename reports a failure, even one that has happened", async () => {
-    const step = renumberGuests("pve1", [{ kind, from: 105, to: 110 }]);
+    const step = renumberGuests("pve1", [{ tool: TOOLS[kind], from: 105, to: 110 }]);
     const renames = Object.keys(FILES[kind]).filter((path) => !path.startsWith("etc/")).length;
     for (let failure = 0; failure < 2 + renames; failure++) {
       const root = await filled(kind, `failure-${failure}`);
