@@ -94,19 +94,15 @@ export async function findNodesLackingNames(
 ): Promise<string[]> {
   const others = members.filter(({ name, online }) => online && !sameName(name, node));
   const lacking = await Promise.all(
-    others.map(async (member) => ((await lacksNames(member, members, reach)) ? [member.name] : [])),
+    others.map(async (member) => {
+      const shell = await reach(member);
+      const text = typeof shell === "string" ? undefined : await readHosts(shell).catch(() => undefined);
+      return text !== undefined && editHosts(text, namesForNode(text, member, members)) !== text
+        ? [member.name]
+        : [];
+    }),
   );
   return lacking.flat();
-}
-
-async function lacksNames(
-  member: ClusterNode,
-  members: readonly ClusterNode[],
-  reach: ReachNode,
-): Promise<boolean> {
-  const shell = await reach(member);
-  const text = typeof shell === "string" ? undefined : await readHosts(shell).catch(() => undefined);
-  return text !== undefined && editHosts(text, namesForNode(text, member, members)) !== text;
 }
 
 /** Replaces tailmox's entries on a node with the names of exactly these nodes. */

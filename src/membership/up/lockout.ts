@@ -17,6 +17,7 @@ import {
 } from "../../pve/firewall.ts";
 import { readTailnet } from "../../tailnet/cli/tailnet.ts";
 import { importedHostFirewall, mergeFirewall } from "../import/firewall-settings.ts";
+import { joinShell } from "./peers.ts";
 import type { Decision } from "./rules.ts";
 import type { KnownPeer } from "./types.ts";
 
@@ -41,10 +42,8 @@ export async function assertNoLockout(
 ): Promise<void> {
   const peers = known.map(({ peer }) => peer);
   if (decision.kind === "create") return assertNotLockedOut(host, host, identity, peers);
-  if (decision.kind !== "join") return;
-  const { address } = decision.through;
-  // A join is decided only with a connection to the node, so this is always set.
-  const shell = known.find(({ peer }) => peer.address === address)?.contact.shell;
+  // A join is decided only with a connection to the node.
+  const shell = joinShell(decision, known);
   if (shell) await assertNotLockedOut(host, shell, identity, peers);
 }
 

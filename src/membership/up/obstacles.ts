@@ -5,7 +5,7 @@ import { planMerge } from "../import/import.ts";
 import { assertNotRed, type JoinPreview } from "./forecast.ts";
 import { planGuests } from "./guests.ts";
 import { assertNoLockout } from "./lockout.ts";
-import { contactOf, otherShells } from "./peers.ts";
+import { joinShell, otherShells } from "./peers.ts";
 import type { Decision } from "./rules.ts";
 import { routerDanger, routerRisks, startScope } from "./start-plan.ts";
 import { type KnownPeer, selfIn, type UpContext } from "./types.ts";
@@ -52,7 +52,7 @@ async function checkRootLogins(
   if (decision.kind !== "join" && decision.kind !== "create") return;
   const self = selfIn(context);
   const join = decision.kind === "join" ? decision : undefined;
-  const member = join && contactOf(join.through, known).contact.shell;
+  const member = joinShell(decision, known);
   const sources = join?.cluster.members.map(({ link0 }) => link0) ?? known.map(({ peer }) => peer.address);
   const found = await Promise.all([
     loginObstacles(context.host, { ...self, sources, isJoining: true }),
@@ -91,7 +91,12 @@ export async function withOtherObstacles(
     async () =>
       isRouterOpen &&
       refuse(await routerRisks(...startScope(context, decision, known), options.startWithoutQuorum)),
-    async () => refuse(join ? await importRisks(context, join, known) : []),
+    async () => {
+      const member = joinShell(decision, known);
+      if (!join || !member) return;
+      const spec = { node: context.own.node.name, cluster: join.cluster, others: otherShells(member, known) };
+      refuse(mergeRisks((await planMerge(host, member, spec)).merge, join.cluster.name));
+    },
   ];
   const found = await Promise.all(checks.map(obstacleOf));
   const isAlone = decision.kind === "create" && decision.alone && !options.create;
@@ -102,16 +107,4 @@ export async function withOtherObstacles(
 
 function isRefusal({ code, exitCode }: UserError): boolean {
   return [3, 4].includes(exitCode) && code !== "E_INTERRUPTED";
-}
-
-async function importRisks(
-  { host, own }: UpContext,
-  { cluster, through }: Extract<Decision, { kind: "join" }>,
-  known: readonly KnownPeer[],
-): Promise<NamedRisk[]> {
-  const { shell } = contactOf(through, known).contact;
-  if (!shell) return [];
-  const others = otherShells(shell, known);
-  const { merge } = await planMerge(host, shell, { node: own.node.name, cluster, others });
-  return mergeRisks(merge, cluster.name);
 }

@@ -32,10 +32,11 @@ import {
 } from "../../links/index.ts";
 import { calledOf, findPeer, type Peer } from "../../model/peers.ts";
 import { awayIn } from "../../model/planned-absence.ts";
+import type { ClusterStatus } from "../../pve/types.ts";
 import { readTailnet, withTag } from "../../tailnet/cli/tailnet.ts";
 import type { ReachNode } from "../steps/node-names.ts";
 import { startMemberProbe } from "./forecast.ts";
-import { clustersOf } from "./rules.ts";
+import { clustersOf, type Decision } from "./rules.ts";
 import type { KnownPeer, LocalTailnet, UpContext, UpOptions, UpUi } from "./types.ts";
 
 /** Starts the beacon that answers other hosts on which `up` is running. */
@@ -225,6 +226,18 @@ export function contactOf(peer: Peer, known: readonly KnownPeer[]): KnownPeer {
     likely: "a bug in tailmox",
     fix: "please report this with the log",
   });
+}
+
+/** The root connection to the node through which this host joins, or undefined for any other decision. */
+export function joinShell(decision: Decision, known: readonly KnownPeer[]): Host | undefined {
+  return decision.kind === "join" ? contactOf(decision.through, known).contact.shell : undefined;
+}
+
+/** Returns the root connections to those peers that are nodes of this cluster. */
+export function memberShells({ members }: ClusterStatus, known: readonly KnownPeer[]): Host[] {
+  return known.flatMap(({ peer, contact: { shell } }) =>
+    shell && members.some(({ link0 }) => link0 === peer.address) ? shell : [],
+  );
 }
 
 /** Returns the root connections to all peers except `through`. */

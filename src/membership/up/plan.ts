@@ -33,7 +33,7 @@ import { planTailnetRules } from "./firewall.ts";
 import { formatForecast, type JoinPreview } from "./forecast.ts";
 import { planGuests } from "./guests.ts";
 import { disarmingHa, joinLockOn } from "./join-lock.ts";
-import { contactOf, otherShells, shellOn } from "./peers.ts";
+import { contactOf, joinShell, otherShells, shellOn } from "./peers.ts";
 import { planQdeviceOfUp } from "./qdevice.ts";
 import { noShell } from "./refusal-messages.ts";
 import type { Decision } from "./rules.ts";
@@ -81,7 +81,7 @@ export async function planAll(
 ): Promise<UpPlan> {
   const { host, ui } = context;
   const { known, join, settings, web } = found;
-  const member = decision.kind === "join" ? contactOf(decision.through, known).contact.shell : undefined;
+  const member = joinShell(decision, known);
   const qdevice = await planQdeviceOfUp(context, decision, known);
   const membership = await planMembership(context, decision, found, qdevice.isIn);
   const rules = await planFirewall(context, decision, member);
@@ -151,7 +151,8 @@ async function planMembership(
 ): Promise<Plan> {
   const { host, own, options } = context;
   const self = selfIn(context);
-  const imports = decision.kind === "join" ? await planGuests(context, decision, known) : undefined;
+  const joins = decision.kind === "join" ? decision : undefined;
+  const imports = joins && (await planGuests(context, joins, known));
   const assertStillFirst = () => assertNoOtherCluster(context, known);
   const input = { host, self, known, options, ringPosition: join?.ringPosition, ...imports, addressChange };
   const steps = await planSteps(decision, { ...input, assertStillFirst });
@@ -159,37 +160,37 @@ async function planMembership(
   if (steps.length === 0) return { title, steps, losses: [] };
   // An existing node has the cluster's storages, which were checked when the cluster was formed.
   const isRenamed = decision.kind !== "already member" && steps.some(({ name }) => name === "hosts file");
-  const members = decision.kind === "join" ? decision.cluster.members : [];
-  const member = decision.kind === "join" ? contactOf(decision.through, known).contact.shell : undefined;
+  const members = joins?.cluster.members ?? [];
+  const member = joinShell(decision, known);
   const named = [
     ...(isRenamed ? await storageRisks(host, namesOfAll(self, members)) : []),
-    ...(imports && decision.kind === "join" ? mergeRisks(imports.merge, decision.cluster.name) : []),
+    ...(joins && imports ? mergeRisks(imports.merge, joins.cluster.name) : []),
   ];
   const isAccepted = ({ name }: (typeof named)[number]) => options.acceptRisks.includes(name);
   const isMeant = decision.kind !== "create" || !decision.alone || options.create;
   const owed = imports?.owed ?? (decision.kind === "create" ? (await readRecords(host)).map(formatOwed) : []);
+  const consequences = await consequencesOf(
+    host,
+    self,
+    decision,
+    imports?.merge,
+    formatImportedGuests(input),
+  );
+  const planned = joins && member && { host, member, node: self.name, cluster: joins.cluster };
+  const callersLines =
+    planned && (await context.ui.beforeJoin?.({ ...planned, renumberings: imports?.renumberings ?? [] }));
   return {
     title,
     steps,
     forecast: join && formatForecast(join, hasQdevice),
     losses: [
-      ...(decision.kind === "join" && !decision.confirmed ? [unconfirmedWarning(decision.through)] : []),
-      ...(await consequencesOf(host, self, decision, imports?.merge, formatImportedGuests(input))),
+      ...(joins && !joins.confirmed ? [unconfirmedWarning(joins.through)] : []),
+      ...consequences,
       ...formatAway(awayIn({ members })),
       ...owed,
       ...(imports?.warnings ?? []),
-      ...((member && decision.kind === "join"
-        ? await context.ui.beforeJoin?.({
-            host,
-            member,
-            node: self.name,
-            cluster: decision.cluster,
-            renumberings: imports?.renumberings ?? [],
-          })
-        : undefined) ?? []),
-      ...(decision.kind === "join"
-        ? await joinFencingWarnings(member, decision.cluster, self.name, hasQdevice)
-        : []),
+      ...(callersLines ?? []),
+      ...(joins ? await joinFencingWarnings(member, joins.cluster, self.name, hasQdevice) : []),
       ...named.filter(isAccepted).map(({ error }) => `!! ${error.message}.`),
       ...(addressChange ? oldDeviceWarning(context.tailnet.status) : []),
     ],

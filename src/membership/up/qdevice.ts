@@ -21,7 +21,7 @@ import { type ClusterStatus, sameName } from "../../pve/types.ts";
 import { setVotes, withoutPrimary } from "../qdevice/second-vote.ts";
 import { planQdevice, type QdevicePlan, settleQdevice } from "../qdevice/set-aside.ts";
 import { failure, untilVoting } from "../qdevice/steps.ts";
-import { contactOf, shellOn } from "./peers.ts";
+import { joinShell, memberShells, shellOn } from "./peers.ts";
 import type { Decision } from "./rules.ts";
 import type { KnownPeer, UpContext } from "./types.ts";
 
@@ -54,13 +54,11 @@ export async function planQdeviceOfUp(
     const hosts = [...reached.values()].flatMap((one) => (one.kind === "host" ? one.host : []));
     return withSteps(cluster, await planQdevice(cluster, members, hosts), members, known, own.node.name);
   }
-  const member = decision.kind === "join" && contactOf(decision.through, known).contact.shell;
-  if (!member) return NOTHING;
+  const member = joinShell(decision, known);
+  if (decision.kind !== "join" || !member) return NOTHING;
   const { members, qdevice } = decision.cluster;
   const after = [...withoutPrimary(decision.cluster), { name: own.node.name, votes: 1, online: true }];
-  const shells = known.flatMap(({ peer, contact: { shell } }) =>
-    shell && members.some(({ link0 }) => link0 === peer.address) ? shell : [],
-  );
+  const shells = memberShells(decision.cluster, known);
   const plan = await planQdevice(openCluster(member), after, [...shells, host]);
   const primary = members.some(({ name }) => sameName(name, own.node.name))
     ? undefined

@@ -25,7 +25,7 @@ import { NEEDED_STATE, START_PARTS, START_UNIT } from "../../model/records/no-qu
 import { START_WITHOUT_QUORUM, type StartMode } from "../../model/settings/keys.ts";
 import { describeChange, writeSettings } from "../../model/settings/settings.ts";
 import { syncNode } from "../../pve/publish-address.ts";
-import { contactOf } from "./peers.ts";
+import { joinShell } from "./peers.ts";
 import type { Decision } from "./rules.ts";
 import { readPublicSettings, type StartHost } from "./start-offer.ts";
 import type { KnownPeer, UpContext, UpOptions } from "./types.ts";
@@ -39,7 +39,7 @@ export function startScope(
   decision: Decision,
   known: readonly KnownPeer[],
 ): [hosts: ChangedHost[], member: Host] {
-  const member = decision.kind === "join" ? contactOf(decision.through, known).contact.shell : undefined;
+  const member = joinShell(decision, known);
   return [[{ name: own.node.name, host, isNew: decision.kind !== "already member" }], member ?? host];
 }
 

@@ -12,7 +12,7 @@ import { checkForOtherCluster, clearOwnEntry, decideWhatToDo } from "./create-or
 import { assertNotRed, forecastResult, previewOnce } from "./forecast.ts";
 import { isCoveredBy, resolveHostname, webAfterRename, withRename } from "./new-name.ts";
 import { unlessObstructed } from "./obstacles.ts";
-import { answerPeers, contactOf, discoverPeers } from "./peers.ts";
+import { answerPeers, discoverPeers, joinShell } from "./peers.ts";
 import { planAll } from "./plan.ts";
 import type { OfferedService } from "./service.ts";
 import { joinTailnet } from "./tailscale.ts";
@@ -196,7 +196,7 @@ async function runLaterPhases(
   // 5. Decision: create, join or stay.
   const { context, decision, known, addressChange } = await decideWhatToDo(present, state.known, obstacles);
   state.known = known;
-  const member = decision.kind === "join" ? contactOf(decision.through, known).contact.shell : undefined;
+  const member = joinShell(decision, known);
   const web = webAfterRename(context, await followCluster(context, ownWeb, member));
   const seen = { ...found, web: web.web, peers: known.map(summary) };
   if (decision.kind === "own entry") {

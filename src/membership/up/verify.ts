@@ -9,6 +9,7 @@ import { countRunning } from "../../pve/membership.ts";
 import type { ClusterStatus, Membership } from "../../pve/types.ts";
 import { finishImport } from "../import/import.ts";
 import { tryReadCluster } from "../own-cluster.ts";
+import { memberShells } from "./peers.ts";
 import { releaseGuard } from "./resume.ts";
 import { type KnownPeer, selfIn, type UpContext } from "./types.ts";
 
@@ -76,15 +77,12 @@ export async function verifyMember(
 /** Checks that a file written to /etc/pve here appears on every node that this host is connected to. */
 async function readElsewhere(
   host: Host,
-  { members }: ClusterStatus,
+  cluster: ClusterStatus,
   node: string,
   known: readonly KnownPeer[],
   phase: Phase,
 ): Promise<string[]> {
-  const isMember = (address: string) => members.some(({ link0 }) => link0 === address);
-  const readers = known.flatMap(({ peer, contact }) =>
-    contact.shell && isMember(peer.address) ? [contact.shell] : [],
-  );
+  const readers = memberShells(cluster, known);
   if (readers.length === 0) return [];
   phase.update("writing a test file to /etc/pve and reading it on the other nodes");
   const { readOn, missingOn, unknown } = await writtenEverywhere(host, node, readers).catch(

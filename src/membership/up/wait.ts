@@ -63,7 +63,7 @@ async function waitFor(
 ): Promise<readonly KnownPeer[] | undefined> {
   const since = clock.monotonic();
   const [windowMs, minChecks] = timeFor(awaited, ms);
-  const phase = context.ui.progress.phase("Waiting", formatWaiting(awaited, windowMs));
+  const phase = context.ui.progress.phase("Waiting", textsOf(awaited, windowMs, known).waiting);
   let now = known;
   for (let checks = 1; ; checks++) {
     if (awaited.kind === "unsettled") now = await refreshPeers(context, now, { retry: true });
@@ -72,7 +72,7 @@ async function waitFor(
     const other = awaited.kind === "join" ? await readLockHolder(awaited, now) : undefined;
     // If the other join has ended and votes are still missing, the next decision reports that.
     if (differs(now) || (awaited.kind === "join" && other === undefined)) {
-      phase.ok(formatDone(awaited, now));
+      phase.ok(textsOf(awaited, windowMs, now).done);
       return now;
     }
     if (other !== undefined) phase.update(`${other}, waiting for it`);
@@ -81,7 +81,7 @@ async function waitFor(
     await clock.sleep(ASK_EVERY_MS);
   }
   const seconds = Math.round((clock.monotonic() - since) / 1000);
-  phase.warn(`gave up after ${seconds} s: ${formatTimeout(awaited)}`);
+  phase.warn(`gave up after ${seconds} s: ${textsOf(awaited, windowMs, now).late}`);
   return undefined;
 }
 
@@ -91,39 +91,30 @@ function timeFor(awaited: Awaitable, ms: number): readonly [number, number] {
   return awaited.once ? [0, 1] : [Math.min(ms, UNSETTLED_MS), MIN_CHECKS];
 }
 
-function formatWaiting(awaited: Awaitable, ms: number): string {
+/** What the phase says while it waits, once the peers have changed, and if they have not. */
+function textsOf(awaited: Awaitable, ms: number, known: readonly KnownPeer[]) {
   const most = `for up to ${timeSpan(ms)}`;
   switch (awaited.kind) {
-    case "founder":
-      return `waiting for ${awaited.name} to create the cluster, ${most}; run tailmox up there`;
+    case "founder": {
+      const hasCreated = awaitedPeer(awaited, known)?.peer.verdict.kind === "member";
+      return {
+        waiting: `waiting for ${awaited.name} to create the cluster, ${most}; run tailmox up there`,
+        done: `${awaited.name} ${hasCreated ? "has created" : "no longer needs to create"} the cluster`,
+        late: `${awaited.name} has not created the cluster`,
+      };
+    }
     case "join":
-      return `waiting for another host to join "${awaited.cluster}", ${most}`;
+      return {
+        waiting: `waiting for another host to join "${awaited.cluster}", ${most}`,
+        done: `the other join to "${awaited.cluster}" has finished`,
+        late: `another host is still joining "${awaited.cluster}"`,
+      };
     case "unsettled":
-      return `asking ${awaited.names.join(", ")} again${awaited.once ? "" : `, ${most}`}`;
-  }
-}
-
-function formatDone(awaited: Awaitable, known: readonly KnownPeer[]): string {
-  switch (awaited.kind) {
-    case "founder":
-      return awaitedPeer(awaited, known)?.peer.verdict.kind === "member"
-        ? `${awaited.name} has created the cluster`
-        : `${awaited.name} no longer needs to create the cluster`;
-    case "join":
-      return `the other join to "${awaited.cluster}" has finished`;
-    case "unsettled":
-      return `${awaited.names.join(", ")} responded`;
-  }
-}
-
-function formatTimeout(awaited: Awaitable): string {
-  switch (awaited.kind) {
-    case "founder":
-      return `${awaited.name} has not created the cluster`;
-    case "join":
-      return `another host is still joining "${awaited.cluster}"`;
-    case "unsettled":
-      return `no new information from ${awaited.names.join(", ")}`;
+      return {
+        waiting: `asking ${awaited.names.join(", ")} again${awaited.once ? "" : `, ${most}`}`,
+        done: `${awaited.names.join(", ")} responded`,
+        late: `no new information from ${awaited.names.join(", ")}`,
+      };
   }
 }
 
