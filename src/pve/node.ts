@@ -12,7 +12,6 @@ export interface LocalNode {
   readonly pve: PveVersion;
   /** Debian's codename, which selects the package repository. */
   readonly codename: "bookworm" | "trixie";
-  readonly debian: string;
 }
 
 /** Reads the host's name and versions. Throws E_NOT_PVE, E_PVE_VERSION or E_NODE_NAME if it cannot be clustered. */
@@ -25,11 +24,11 @@ export async function readLocalNode(reader: Reader): Promise<LocalNode> {
   const pve = parsePveVersion(version.stdout);
   if (isMissing(version) || !pve) throw notProxmox(isMissing(version) ? "" : version.stderr);
   const codename = unix(/^VERSION_CODENAME=(\w+)$/m).exec(osRelease ?? "")?.[1];
-  const debian = unix(/^VERSION_ID="?(\d+)/m).exec(osRelease ?? "")?.[1] ?? "?";
+
   const supported = CODENAMES[pve.major];
   if (supported === undefined || supported !== codename) throw otherVersion(pve, codename);
   if (!isNodeName(name)) throw badName(name);
-  return { name, pve, codename: supported, debian };
+  return { name, pve, codename: supported };
 }
 
 const CODENAMES: Readonly<Record<number, LocalNode["codename"]>> = { 8: "bookworm", 9: "trixie" };

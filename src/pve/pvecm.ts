@@ -56,8 +56,7 @@ export function joinCommand(join: {
 export interface JoinOutput {
   /** Whether the final success line was printed. Only that counts, because pvecm also exits with 0 after a failure. */
   readonly added: boolean;
-  /** Whether the cluster was asked to add this node. From then on it may list the node. */
-  readonly requested: boolean;
+
   /** Whether this host has become a quorate node. Only certificates and keys remain to be created then. */
   readonly quorate: boolean;
   /** What it is doing now, as a progress message. */
@@ -80,7 +79,7 @@ export function readJoinOutput(stdout: string, stderr = ""): JoinOutput {
   ];
   return {
     added: lines.some((line) => unix(/^successfully added node '.*' to cluster\.$/).test(line)),
-    requested: has("Request addition of this node") || has("copy corosync auth key"),
+
     quorate: has("waiting for quorum...OK"),
     stage: reached?.[1] ?? "starting",
     complaints,

@@ -33,8 +33,7 @@ import { isReplicated, volumesOf } from "../../pve/guests/config.ts";
 import { type GuestSetup, readSetups } from "../../pve/guests/guest.ts";
 import { isShared } from "../../pve/guests/storage.ts";
 import { jobsOf } from "../../pve/replication/jobs.ts";
-import { nodeOutOfSpace, SPACE_ERRORS_PROBE } from "../../pve/replication/out-of-space.ts";
-import { REPLICATION_STATE } from "../../pve/replication/state.ts";
+import { nodeOutOfSpace, REPLICATION_STATE, SPACE_ERRORS_PROBE } from "../../pve/replication/state.ts";
 import { THIN_STATES_PROBE } from "../../pve/replication/thin-state.ts";
 
 /** A guest in the output of `tailmox replicate --json`. */

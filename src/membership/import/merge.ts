@@ -12,13 +12,12 @@ import { importedHostFirewall, isFirewallOn, mergeFirewall, withFirewallNames } 
 import { named, type PlanLines } from "./format.ts";
 import { mergeJobs, oldJobs } from "./jobs.ts";
 import { mergeLogins } from "./logins.ts";
-import { mergeMappings } from "./mappings.ts";
 import { clusterWideSettings, datacenterOptions } from "./not-imported.ts";
 import { KINDS, type UserFiles } from "./people.ts";
 import { mergeRealms } from "./realms.ts";
 import type { SeenServers } from "./same-storage.ts";
 import { mergeNetworks } from "./sdn.ts";
-import { addSections, idsOf } from "./sections.ts";
+import { addSections, idsOf, mergeMappings } from "./sections.ts";
 import { mergeStorages } from "./storages.ts";
 import { mergeUsers } from "./users.ts";
 

@@ -1,6 +1,8 @@
+import { isIPv4 } from "node:net";
 import { throwAll, UserError } from "../../errors.ts";
 import type { Host } from "../../host/host.ts";
 import { lansOf, readAddresses, readLans } from "../../host/network.ts";
+import { concurrently } from "../../host/run.ts";
 import { ensureStep, type Step } from "../../host/step.ts";
 import { agreed, type Consent } from "../../host/ui.ts";
 import { inTailnetRange } from "../../ip.ts";
@@ -8,13 +10,13 @@ import { cleanTemplate, planRestoredHosts, restoreHostsFile } from "../../model/
 import { planLanRuleRemoval } from "../../model/access/lan-rule.ts";
 import { type Cluster, openCluster } from "../../model/cluster.ts";
 import { withNewAddress } from "../../model/hosts-file.ts";
+import { lanAround, readOwnLan } from "../../model/own-lan.ts";
 import { type LanRecord, readLanRecord, readLanState, writeLanRecord } from "../../model/records/lan-move.ts";
 import { publishAddress } from "../../pve/publish-address.ts";
 import type { ClusterStatus } from "../../pve/types.ts";
 import { hasDropIn, removeDropIn } from "../steps/corosync-drop-in.ts";
 import { hasLanFallback, removeLanFallback } from "../steps/lan-fallback.ts";
 import { linkEdits } from "../steps/link-edits.ts";
-import { withPresentAddresses } from "./changed-addresses.ts";
 import {
   applyMove,
   type LanLayout,
@@ -200,4 +202,30 @@ function neverOnLan({ name }: ClusterStatus): UserError {
     likely: "the cluster was created on the tailnet",
     fix: "to take a node out of the cluster, run tailmox leave on that node",
   });
+}
+
+/**
+ * Replaces the recorded LAN addresses that the nodes no longer have by their successors, because nothing notices such a
+ * change while the cluster runs on the tailnet. An address without a clear successor stays as it is.
+ */
+async function withPresentAddresses(
+  cluster: Cluster,
+  status: ClusterStatus,
+  record: LanRecord,
+): Promise<LanRecord> {
+  // An unfinished move has begun to use the recorded addresses.
+  if (record.moving) return record;
+  const entries = await concurrently(Object.entries(record.members), async ([name, noted]) => {
+    const address = status.members.find((member) => member.name === name)?.link0;
+    const reached = address === undefined ? undefined : await cluster.tryNode({ name, address });
+    if (reached?.kind !== "host") return [name, noted] as const;
+    const { host } = reached;
+    const [all, lans, own] = await Promise.all([readAddresses(host), readLans(host), readOwnLan(host, name)]);
+    const now = (old: string) => {
+      if (!isIPv4(old) || all.some((one) => one.address === old)) return old;
+      return (lanAround(old, lans) ?? (old === noted.published ? own : undefined))?.address ?? old;
+    };
+    return [name, { ...noted, link0: now(noted.link0), published: now(noted.published) }] as const;
+  });
+  return { ...record, members: Object.fromEntries(entries) };
 }

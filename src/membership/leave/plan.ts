@@ -2,13 +2,15 @@ import { formatGuests } from "../../format.ts";
 import { switchOff } from "../../health/index.ts";
 import type { Reader } from "../../host/host.ts";
 import { waitFor } from "../../host/run.ts";
-import { readState } from "../../host/state-file.ts";
+import { readState, usableState } from "../../host/state-file.ts";
 import type { Plan, Step } from "../../host/step.ts";
 import { writeHosts } from "../../model/access/hosts-steps.ts";
 import { type Cluster, openCluster } from "../../model/cluster.ts";
 import { planWatchRemoval } from "../../model/disks/thin/service/removal.ts";
+import { disksOf } from "../../model/guests/left-out.ts";
 import { readBlock } from "../../model/hosts-file.ts";
 import { writeState } from "../../model/records/access.ts";
+import { ADJUSTMENTS_STATE } from "../../model/records/adjustments.ts";
 import { LEAVE_STATE, type Leaving } from "../../model/records/leave.ts";
 import { noteCluster } from "../../model/records/left-cluster.ts";
 import { readMigrationRevert } from "../../model/registry/clean-up.ts";
@@ -44,7 +46,6 @@ import { rememberJobs, reviewProtection } from "../remove/remember-jobs.ts";
 import { type Parting, planStartUnitRemoval } from "../shared-steps.ts";
 import { readRootKey } from "../steps/authorize.ts";
 import { type Contact, connectAll } from "./facts.ts";
-import { leftDiskWarnings } from "./left-disks.ts";
 import { planQdeviceOfLeave, type QdeviceOfLeave } from "./qdevice.ts";
 import { isStandalone, leaveHere, makeKeys } from "./standalone.ts";
 import { planThinJobs } from "./thin-jobs.ts";
@@ -312,4 +313,19 @@ async function sharedStorages(here: Reader, node: string): Promise<string[]> {
     const isOfBoth = nodes.length === 0 || (nodes.includes(node) && nodes.length > 1);
     return isShared(storage) && isOfBoth ? [storage.id] : [];
   });
+}
+
+/** Names the disks that a failover has left on the leaving node, because no failback can attach them afterwards. */
+async function leftDiskWarnings(contact: Reader, { node }: Leaving): Promise<string[]> {
+  // A damaged file must not keep a node in the cluster. `doctor` reports it.
+  const { records = [] } = usableState(ADJUSTMENTS_STATE, await contact.text(ADJUSTMENTS_STATE.path)) ?? {};
+  return records
+    .filter((one) => one.node === node)
+    .flatMap((one) =>
+      disksOf([one]).map(
+        (volid) =>
+          `!! ${volid} stays on this host, attached to no guest: guest ${one.guest} was failed over without it. ` +
+          `If the guest needs that disk, first run: tailmox failback ${node} ${one.guest}`,
+      ),
+    );
 }

@@ -9,11 +9,12 @@ import { pathsDeletedBy } from "../../model/registry/clean-up.ts";
 import { PROXMOX_MS } from "../../pve/ask.ts";
 import { resumeQdevice } from "../../pve/corosync/runtime.ts";
 import { removePveFiles } from "../../pve/files/write.ts";
+import { readCorosyncFiles } from "../../pve/node.ts";
 import { syncDisk, untilProxmoxAnswers } from "../../pve/publish-address.ts";
 import { renewCertificate } from "../../pve/pvecm.ts";
 import { tryReadCluster } from "../own-cluster.ts";
 import { endUnits, isOff, putBack } from "../rollback/restore.ts";
-import { ringState, untilStandalone } from "../steps/dissolve-cluster.ts";
+import { COROSYNC_FILES, ringState, untilStandalone } from "../steps/dissolve-cluster.ts";
 import { makeOwnDatabase, OWN_DATABASE } from "./own-database.ts";
 import { keysOf } from "./own-part.ts";
 
@@ -46,8 +47,7 @@ export async function leaveHere(
         await runOrThrow(writer, ["rm", "-f", "--", `${DATABASE}-wal`, `${DATABASE}-shm`], failure);
         await runOrThrow(writer, ["mv", "-f", "-T", "--", OWN_DATABASE, DATABASE], failure);
       }
-      const files = ["authkey", "corosync.conf", "qdevice"].map((name) => `/etc/corosync/${name}`);
-      await runOrThrow(writer, ["rm", "-rf", "--", ...files, ...(await ringState(writer))], failure);
+      await runOrThrow(writer, ["rm", "-rf", "--", ...COROSYNC_FILES, ...(await ringState(writer))], failure);
       await syncDisk(writer);
       onProgress("starting pve-cluster");
       await runOrThrow(writer, ["systemctl", "start", "pve-cluster"], failure);
@@ -61,8 +61,7 @@ export async function leaveHere(
 /** Whether neither /etc/pve nor corosync's files tie the host to a cluster. */
 export async function isStandalone(host: Host): Promise<boolean> {
   const membership = await readMembership(host).catch(() => undefined);
-  const names = await host.list("/etc/corosync");
-  return membership?.kind === "standalone" && !names.includes("authkey") && !names.includes("corosync.conf");
+  return (await readCorosyncFiles(host)).length === 0 && membership?.kind === "standalone";
 }
 
 /** Creates new keys and certificates, because those of the cluster would still be accepted there. */

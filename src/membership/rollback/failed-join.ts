@@ -13,6 +13,7 @@ import {
   readArmed,
   readReport,
 } from "../../model/records/join-guard.ts";
+import { readCorosyncFiles } from "../../pve/node.ts";
 import { type ClusterStatus, sameName } from "../../pve/types.ts";
 import { disarmGuard } from "./arm.ts";
 import { endUnits, restoreOutside } from "./restore.ts";
@@ -208,11 +209,11 @@ export function isListed(
 }
 
 async function describeHere(host: Host, node: string): Promise<{ message: string; touched: boolean }> {
-  const [membership, conf] = await Promise.all([
+  const [membership, files] = await Promise.all([
     readMembership(host).catch(() => undefined),
-    host.list("/etc/corosync"),
+    readCorosyncFiles(host),
   ]);
-  const leftovers = conf.includes("authkey") || conf.includes("corosync.conf");
+  const leftovers = files.length > 0;
   if (membership?.kind === "standalone") {
     const rest = leftovers ? ", but cluster files remain in /etc/corosync" : " and unchanged";
     return { message: `${node} is standalone${rest}`, touched: leftovers };

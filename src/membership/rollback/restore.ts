@@ -14,7 +14,7 @@ import {
   readyDatabase,
   SYNC,
 } from "../../pve/backups.ts";
-import { startBootGuests } from "../../pve/guests/start-all.ts";
+import { startBootGuests } from "../../pve/guests/guests.ts";
 import { tryReadMembers } from "../own-cluster.ts";
 
 export type Backup = Pick<Armed, "copies" | "saved" | "absent">;

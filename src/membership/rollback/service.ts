@@ -19,6 +19,7 @@ import { digestPve, SYNC } from "../../pve/backups.ts";
 import { isQuorate } from "../../pve/corosync/runtime.ts";
 import { CLUSTER_KEYS } from "../../pve/files/root-keys.ts";
 import { updatePveFile } from "../../pve/files/write.ts";
+import { readCorosyncFiles } from "../../pve/node.ts";
 import { renewCertificate } from "../../pve/pvecm.ts";
 import { tryReadMembers } from "../own-cluster.ts";
 import { disarmGuard } from "./arm.ts";
@@ -179,8 +180,7 @@ function keyOf(line: string): string {
 export async function isUntouched(writer: Writer, armed: Armed): Promise<boolean> {
   const members = await tryReadMembers(writer);
   if (!members || members.cluster) return false;
-  const corosync = await writer.list("/etc/corosync");
-  if (corosync.includes("authkey") || corosync.includes("corosync.conf")) return false;
+  if ((await readCorosyncFiles(writer)).length > 0) return false;
   const before = parseDigests((await writer.text(`${armed.copies}/digests`)) ?? "");
   const now = parseDigests(await digestPve(writer));
   return before.size > 0 && before.keys().every((name) => now.has(name));

@@ -9,7 +9,8 @@ import { readMembership } from "../../model/membership.ts";
 import { writeState } from "../../model/records/access.ts";
 import { CREATED_STATE } from "../../model/records/created.ts";
 import { digestPve, makeBackups } from "../../pve/backups.ts";
-import { MASTER_CONF, readNodeList } from "../../pve/corosync/files.ts";
+import { AUTHKEY, LOCAL_CONF, MASTER_CONF, readNodeList } from "../../pve/corosync/files.ts";
+import { QDEVICE_DIR } from "../../pve/corosync/qdevice.ts";
 import { removePveFiles } from "../../pve/files/write.ts";
 import { syncDisk, untilProxmoxAnswers } from "../../pve/publish-address.ts";
 import { renewCertificate } from "../../pve/pvecm.ts";
@@ -143,14 +144,13 @@ async function removeClusterFiles(writer: Writer): Promise<void> {
   });
   await untilMembersFile(writer, "/etc/pve was not mounted in local mode", (text) => text !== undefined);
   await removePveFiles(writer, [MASTER_CONF], commandFailed);
-  await runOrThrow(
-    writer,
-    ["rm", "-rf", "--", ...["authkey", "corosync.conf", "qdevice"].map((name) => `/etc/corosync/${name}`)],
-    commandFailed,
-  );
+  await runOrThrow(writer, ["rm", "-rf", "--", ...COROSYNC_FILES], commandFailed);
   await endUnits(writer, [LOCAL_UNIT]);
   await untilMembersFile(writer, "/etc/pve is still mounted", (text) => text === undefined);
 }
+
+/** What ties a host to a cluster outside /etc/pve. */
+export const COROSYNC_FILES = [AUTHKEY, LOCAL_CONF, QDEVICE_DIR];
 
 const LOCAL_UNIT = "tailmox-pmxcfs.service";
 

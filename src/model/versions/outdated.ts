@@ -16,11 +16,11 @@ import {
   isPendingSection,
   nextSettings,
   parseGuestConfig,
+  sizeOf,
   snapshotNames,
   volumesOf,
   withProperty,
 } from "../../pve/guests/config.ts";
-import { sizeOf } from "../../pve/guests/disk-size.ts";
 import { withoutSnapshots, withSettings } from "../../pve/guests/edit-config.ts";
 import { isOwnGeneration } from "../../pve/guests/generation.ts";
 import { configPath, type GuestId, type GuestSetup } from "../../pve/guests/guest.ts";

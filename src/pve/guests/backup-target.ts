@@ -6,8 +6,7 @@ import { lastLines, size } from "../../format.ts";
 import type { Reader } from "../../host/host.ts";
 import { pveshGet } from "../ask.ts";
 import { listOf } from "../files/section-file.ts";
-import { disksOf, type GuestConfig, isSet, volumesOf } from "./config.ts";
-import { sizeOf } from "./disk-size.ts";
+import { disksOf, type GuestConfig, isSet, sizeOf, volumesOf } from "./config.ts";
 import type { GuestSetup } from "./guest.ts";
 
 export interface TargetOptions {

@@ -2,10 +2,10 @@ import { z } from "zod";
 import { UserError } from "../../errors.ts";
 import { lastLines } from "../../format.ts";
 import { actionOf } from "../../host/actions.ts";
-import type { Argv, Host, Reader } from "../../host/host.ts";
+import type { Argv, Host, Reader, Writer } from "../../host/host.ts";
 import { type Failure, poll, runOrThrow } from "../../host/run.ts";
 import { unix } from "../../host/unix-text.ts";
-import { ask, pveshGet } from "../ask.ts";
+import { ask, PROXMOX_MS, pveshGet } from "../ask.ts";
 import { readGuestNumbers } from "../files/pve-files.ts";
 import { movePveFile } from "../files/write.ts";
 import { listRunning } from "../membership.ts";
@@ -238,4 +238,9 @@ function failed({ name }: Reader, argv: Argv, output: string): UserError {
     likely: lastLines(output, 3) || "it timed out",
     fix: `correct the cause, then run the same command again. The task history of ${name} has the details`,
   });
+}
+
+/** Starts the guests that are set to start at boot. A failure is ignored. */
+export async function startBootGuests(writer: Writer, node: string): Promise<void> {
+  await writer.run(["pvesh", "create", `/nodes/${node}/startall`], { timeoutMs: PROXMOX_MS });
 }

@@ -11,9 +11,9 @@ import {
   memoryBytesOf,
   networkCardsOf,
   parseGuestConfig,
+  sizeOf,
   volumesOf,
 } from "./config.ts";
-import { sizeOf } from "./disk-size.ts";
 import { type GuestId, readConfigFiles } from "./guest.ts";
 
 export interface VmRow {

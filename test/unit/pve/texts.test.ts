@@ -56,10 +56,10 @@ describe.each(RELEASES)("%s says", (release) => {
       return { stdout, output: readJoinOutput(stdout, stderr) };
     };
     const { stdout, output } = said(2);
-    const done = { added: true, requested: true, quorate: true, stage: "creating certificates" };
+    const done = { added: true, quorate: true, stage: "creating certificates" };
     expect(output).toEqual({ ...done, complaints: [] });
     const refused = said(3).output;
-    expect(refused).toMatchObject({ added: false, requested: false, quorate: false, stage: "starting" });
+    expect(refused).toMatchObject({ added: false, quorate: false, stage: "starting" });
     expect(refused.complaints).toContain("this host already contains virtual guests");
     expect(said(3, " --force 1").output).toMatchObject(done);
     // Only the last line means success; a join that hangs shows where.

@@ -11,17 +11,14 @@
  * Each action is derived from ZFS, so a second call finishes an interrupted one. The replicas follow with their next run.
  */
 
-import { withoutThin } from "../../../storage/volume-names.ts";
 import { dirname } from "node:path/posix";
 import { reasonOf } from "../../../errors.ts";
 import type { StepResult } from "../../../host/step.ts";
-import type { GuestConfig } from "../../../pve/guests/config.ts";
-import { volumesOf } from "../../../pve/guests/config.ts";
-import { sizeOf } from "../../../pve/guests/disk-size.ts";
+import { type GuestConfig, sizeOf, volumesOf } from "../../../pve/guests/config.ts";
 import { readSetup } from "../../../pve/guests/guest.ts";
 import { datasetIn } from "../../../pve/guests/storage.ts";
 import type { ClusterConfig, PveNode } from "../../../pve/nodes.ts";
-import { isFileSystem, isSaved, parseVolume } from "../../../storage/volume-names.ts";
+import { isFileSystem, isSaved, parseVolume, withoutThin } from "../../../storage/volume-names.ts";
 import { sharedSnapshots } from "../../../storage/zfs/compare.ts";
 import { isBarrier, isOfJob, ORIGIN_PREFIX, runTime } from "../../../storage/zfs/names.ts";
 import type { Cluster } from "../../cluster.ts";
