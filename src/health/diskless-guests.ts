@@ -1,7 +1,7 @@
+import { thinFactsOf } from "../model/disks/probed.ts";
 import { returnAdvice } from "../model/disks/unreplicated.ts";
 import type { GuestConfigs } from "../model/guests/guest-configs.ts";
 import type { NodeFacts } from "../model/placement/node-facts.ts";
-import { thinFactsOf } from "../model/placement/thin-facts.ts";
 import { jobsOf } from "../pve/replication/jobs.ts";
 import type { Finding } from "./finding.ts";
 

@@ -3,11 +3,10 @@
  * A disk that was added on the other side then still has its data, but no configuration names it.
  */
 
-import { dirname } from "node:path/posix";
 import type { Cluster } from "../model/cluster.ts";
+import { unnamedDisks } from "../model/disks/probed.ts";
 import type { GuestConfigs } from "../model/guests/guest-configs.ts";
 import type { NodeFacts } from "../model/placement/node-facts.ts";
-import { setting } from "../pve/files/section-file.ts";
 import { readAttachedDatasets } from "../pve/guests/attached.ts";
 import type { Finding } from "./finding.ts";
 
@@ -17,16 +16,13 @@ export async function readUnattachedDisks(
   configs: GuestConfigs,
   nodes: readonly NodeFacts[],
 ): Promise<Finding[]> {
-  const pools = configs.cluster.storages.map((storage) => setting(storage, "pool"));
   const findings: Finding[] = [];
   // A task that has locked its guest may be creating a disk.
-  for (const { id, title, tool, home, disks } of configs.guests.filter(
-    ({ settings }) => !settings.has("lock"),
-  )) {
-    const suspects = [...(nodes.find(({ name }) => name === home)?.datasets ?? [])]
-      // An old replica must not be attached, because the disk that a failover has left out is newer.
-      .flatMap(([name, { syncedMs }]) => (syncedMs === 0 && DISK.exec(name)?.[1] === id ? name : []))
-      .filter((name) => pools.includes(dirname(name)) && !disks.some(({ dataset }) => dataset === name));
+  for (const guest of configs.guests.filter(({ settings }) => !settings.has("lock"))) {
+    const { id, title, tool, home } = guest;
+    const node = nodes.find(({ name }) => name === home);
+    // An old replica must not be attached, because the disk that a failover has left out is newer.
+    const suspects = node ? unnamedDisks(configs.cluster.storages, node, guest) : [];
     if (suspects.length === 0) continue;
     // A snapshot or another guest may name it. If that cannot be read, the advice still does no harm.
     const attached = await readAttachedDatasets(await cluster.config(), id).catch(() => undefined);
@@ -44,5 +40,3 @@ export async function readUnattachedDisks(
   }
   return findings;
 }
-
-const DISK = /\/(?:vm|subvol)-(\d+)-disk-\d+$/;

@@ -53,12 +53,10 @@ const RULES: readonly Rule[] = [
   {
     what: "knowing ZFS",
     pattern: /\.zfs\b|\{(?: \w+,)* zfs(?:, \w+)* \}|from "[^"]*\/zfs\//,
-    home: ["model/disks/zfs/", "model/disks/disks.ts"],
+    home: ["model/disks/zfs/", "model/disks/disks.ts", "storage/probes.ts"],
     except: {
       "pve/nodes.ts": "It gives each node its ZFS commands.",
       "model/registry/zfs.ts": "It declares the names.",
-      "model/inspection/": "Its probes share one round trip per node, and the drivers are built on it.",
-      "model/placement/node-facts.ts": "Its probes share one round trip per node too.",
     },
   },
   {

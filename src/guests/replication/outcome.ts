@@ -1,19 +1,18 @@
 /** The part of the plan of `tailmox replicate` that makes a guest start on the target, and says whether it will. */
 
 import { assessProtection, type GuestProtection } from "../../health/index.ts";
-import { clock } from "../../host/clock.ts";
 import type { Plan } from "../../host/step.ts";
 import type { Cluster } from "../../model/cluster.ts";
+import { withReplicas } from "../../model/disks/probed.ts";
 import type { ReplicaFacts } from "../../model/disks/replicas.ts";
 import { readClusterFacts } from "../../model/guests/cluster-facts.ts";
 import { replicaNodes } from "../../model/placement/checks/volumes.ts";
-import { type NodeFacts, readNodeFacts } from "../../model/placement/node-facts.ts";
+import { readNodeFacts } from "../../model/placement/node-facts.ts";
 import { planSnippets } from "../../model/replicas/snippets.ts";
 import { sameSiteWarnings } from "../../model/sites/layout.ts";
 import { parseSections } from "../../pve/files/section-file.ts";
 import { readSetup } from "../../pve/guests/guest.ts";
 import type { ClusterConfig } from "../../pve/nodes.ts";
-import { isThin } from "../../storage/volume-names.ts";
 
 interface Outcome extends Pick<Plan, "steps" | "losses"> {
   /** What a failover to the target will do once the whole plan has been carried out. */
@@ -44,18 +43,10 @@ export async function planOutcome(
   const kept = facts.jobs.filter(
     ({ id }) => !replicas.some(({ guest, job }) => id.startsWith(`${guest.id}-`) && id !== job?.id),
   );
-  const synced = { syncedMs: clock.now(), isLocked: false };
-  const sent = replicas.flatMap(({ disks }) => disks.map(({ dataset }) => [dataset, synced] as const));
+  const sent = replicas.flatMap(({ disks }) => disks);
   const protections = homes.flatMap((home) => {
     const copies = [...home.files].filter(([volid]) => snippets.copied.has(`${target.name} ${volid}`));
-    const future: NodeFacts = {
-      ...present,
-      files: new Map([...present.files, ...copies]),
-      datasets:
-        present.datasets || sent.some(([name]) => isThin(name))
-          ? new Map([...(present.datasets ?? []), ...sent])
-          : undefined,
-    };
+    const future = { ...withReplicas(present, sent), files: new Map([...present.files, ...copies]) };
     const own = guests.filter((guest) => guest.home === home.name);
     return assessProtection({ ...facts, jobs: [...kept, ...jobs] }, own, [home, future]);
   });

@@ -1,10 +1,10 @@
 import { utcTime } from "../../format.ts";
 import { clock } from "../../host/clock.ts";
+import { hasListedReplicas } from "../../model/disks/probed.ts";
 import type { ClusterFacts } from "../../model/guests/cluster-facts.ts";
 import { failoversOf, type InspectedCluster } from "../../model/inspection/inspected.ts";
 import { verdictOf } from "../../model/placement/assessment.ts";
 import type { NodeFacts } from "../../model/placement/node-facts.ts";
-import { hasListedReplicas } from "../../model/placement/thin-facts.ts";
 import { isOpen } from "../../model/records/failovers.ts";
 import { describeSpace } from "../../model/storages/space.ts";
 import { haServiceId } from "../../pve/guests/guest.ts";

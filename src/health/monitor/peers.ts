@@ -2,8 +2,8 @@ import { z } from "zod";
 import { clock } from "../../host/clock.ts";
 import type { Gathered } from "../../host/gather.ts";
 import { line, parseJson } from "../../host/json.ts";
-import { unix } from "../../host/unix-text.ts";
 import { type ConfNode, linkAddress } from "../../pve/corosync/conf.ts";
+import { STORAGE_FILTERS } from "../../storage/probes.ts";
 import type { OwnAnswers } from "./reader.ts";
 import { type ClusterView, clusterView } from "./view.ts";
 
@@ -75,7 +75,7 @@ const PASSED_ON: Readonly<
   guestConfigs: () => undefined,
   networkGuests: () => undefined,
   networkTable: () => undefined,
-  nodeSnapshots: (text) => text.match(unix(/^.+@__replicate_\d.+\n/gm))?.join("") ?? "",
+  ...STORAGE_FILTERS,
   tailnet: membersOnly,
   // Tailscale removes the node's keys itself (docs/facts/tailscale.md#status), but this does not rely on it.
   prefs: (text) => JSON.stringify({ ...prefsJson.safeParse(parseJson(text)).data, Config: undefined }),

@@ -15,9 +15,9 @@ import { ADJUSTMENTS_FILE } from "../../model/records/adjustments.ts";
 import { FAILOVERS_FILE } from "../../model/records/failover-format.ts";
 import { NETWORK_UNIT } from "../../model/records/network-status.ts";
 import { STATS_QUERY } from "../../pve/corosync/runtime.ts";
+import { withoutWakingDisks } from "../../storage/probes.ts";
 import { ACTIONS_PROBE } from "./actions.ts";
 import { guestsProbe } from "./guests.ts";
-import LIST_STORAGES from "./list-storages.pl" with { type: "text" };
 import READER_SCRIPT from "./monitor-reader.sh" with { type: "text" };
 import { ALL_UNITS, splitUnits, UNIT_PROBES } from "./unit-probes.ts";
 
@@ -131,11 +131,7 @@ export function readerProbes(node: string): (readonly [string, Probe])[] {
     ...CONFIG_PROBES,
     ...NODE_PROBES,
   };
-  return Object.entries(probes).map(([name, probe]) => {
-    const [program, verb, ...options] = probe.argv;
-    const isListing = program === "zfs" && verb === "list";
-    return [name, isListing ? { ...probe, argv: ["perl", "-e", LIST_STORAGES, "--", ...options] } : probe];
-  });
+  return Object.entries(probes).map(([name, probe]) => [name, withoutWakingDisks(probe)]);
 }
 
 /**

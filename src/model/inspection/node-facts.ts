@@ -19,7 +19,7 @@ import { parsePvecmStatus } from "../../pve/quorum.ts";
 import { jobsOf } from "../../pve/replication/jobs.ts";
 import { failedCopies, joinStates, lateCopies, untriedJobs } from "../../pve/replication/state.ts";
 import { daysLeft } from "../../pve/web-certificate.ts";
-import { parseSpace, parseUnhealthyPools } from "../../storage/zfs/probes.ts";
+import { parsePools } from "../../storage/probes.ts";
 import { parsePrefs, parseStatus } from "../../tailnet/cli/tailnet.ts";
 import { admittedLans, lanAccessOf } from "../access/lan-rule.ts";
 import { parseRouting } from "../access/subnet-routes.ts";
@@ -77,10 +77,8 @@ export function factsOf(
   const shaping = isLate("shaper") ? undefined : text("shaping");
   const prefs = prefsIn(text("prefs") ?? "");
   const addresses = parseAddresses(text("addresses") ?? "");
-  // `zpool` also fails on a node whose owner has no use for the ZFS module.
-  const usesZfs =
-    Boolean(text("poolSpace")) ||
-    jobs.some(({ guest, target }) => [target, owners?.get(guest)].includes(node.name));
+  const hasJobs = jobs.some(({ guest, target }) => [target, owners?.get(guest)].includes(node.name));
+  const pools = parsePools(gathered?.answers, hasJobs);
   return {
     ...node,
     ageMs: 0,
@@ -154,10 +152,10 @@ export function factsOf(
     ],
     certificateDays: daysLeft(text("certificate") ?? ""),
     failedCopies: failedCopies(states, jobs, text("spaceErrors")),
-    poolsUnknown: usesZfs && answer("poolHealth")?.exitCode ? true : undefined,
-    unhealthyPools: parseUnhealthyPools(text("poolHealth") ?? ""),
+    poolsUnknown: pools.isUnknown || undefined,
+    unhealthyPools: pools.unhealthy,
     poolWatch: usableState(THIN_POOLS_STATE, text("thinPools")),
-    replicatedPools: [...spaceIn(text("poolSpace") ?? "").values()].filter(({ guests }) =>
+    replicatedPools: [...pools.space.values()].filter(({ guests }) =>
       guests.some((guest) => replicated.has(guest)),
     ),
     initialSyncs: initialSyncs(text("firstCopies") ?? "", gathered?.clockMs ?? 0, upMs),
@@ -217,7 +215,6 @@ export function factsOf(
 // The monitor sees most answers in many rounds, and these take the longest to parse.
 const NODES = 8;
 const prefsIn = rememberLast(parsePrefs, NODES);
-const spaceIn = rememberLast(parseSpace, NODES);
 const tailnetIn = rememberLast(parseStatus, NODES);
 const settingsIn = rememberLast(parseSettings);
 const networkTableIn = rememberLast((text: string | undefined) => usableState(NETWORK_STATE, text), NODES);

@@ -14,7 +14,7 @@ import { GUEST_LIST } from "../../pve/ha/stuck.ts";
 import { GROUP_QUERY } from "../../pve/pmxcfs.ts";
 import { REPLICATION_STATE, SPACE_ERRORS_PROBE } from "../../pve/replication/state.ts";
 import { THIN_STATES_PROBE } from "../../pve/replication/thin-state.ts";
-import { HEALTH_PROBE, SPACE_PROBE } from "../../storage/zfs/probes.ts";
+import { POOL_PROBES } from "../../storage/probes.ts";
 import { ROUTING_PROBES } from "../access/subnet-routes.ts";
 import { bootNeedsProbes } from "../guests/probed-needs.ts";
 import { APPLIED_STATE, CONFIG_TIMER, CONFIG_UNIT } from "../records/applied.ts";
@@ -105,8 +105,7 @@ const PROBES = {
   takeovers: file(FAILOVERS_FILE),
   takeoverUnit: { argv: ["systemctl", "is-active", FAILOVER_UNIT], seconds: 6 },
   ...PROTECTION_PROBES,
-  poolHealth: HEALTH_PROBE,
-  poolSpace: SPACE_PROBE,
+  ...POOL_PROBES,
   spaceErrors: SPACE_ERRORS_PROBE,
   copyJobs: file(ZFS_JOBS_FILE),
   thinJobs: file(THIN_JOBS_FILE),

@@ -3,11 +3,11 @@
  * or vouches for a guest asks here. It is pure: the facts come from ../guests/cluster-facts.ts and node-facts.ts.
  */
 
-import { dirname } from "node:path/posix";
 import { byBootOrder, type GuestSetup, haServiceId, isMeantToRun } from "../../pve/guests/guest.ts";
 import { isAvailableOn } from "../../pve/guests/storage.ts";
 import { isRecoveredByHa, nodeAffinityOf, preferredNodes } from "../../pve/ha/rules.ts";
 import { isThin } from "../../storage/volume-names.ts";
+import { hasListedReplicas, hasPoolFor } from "../disks/probed.ts";
 import type { ClusterFacts } from "../guests/cluster-facts.ts";
 import { backingOf, servingGuests } from "../storages/locate.ts";
 import { type Assessment, type AssessOptions, isRisky } from "./assessment.ts";
@@ -20,7 +20,6 @@ import { checkAvoided, checkHa, checkProperties } from "./checks/state.ts";
 import { checkVolumes, replicaNodes } from "./checks/volumes.ts";
 import type { NodeFacts } from "./node-facts.ts";
 import { failsOverOnlyByName } from "./routers.ts";
-import { hasListedReplicas } from "./thin-facts.ts";
 
 export function assessGuest(
   cluster: ClusterFacts,
@@ -117,11 +116,7 @@ export function assessOnNodes(
 function couldHoldReplica({ disks }: GuestSetup, node: NodeFacts | undefined): boolean {
   return disks.every(
     ({ storage, dataset }) =>
-      !storage ||
-      !dataset ||
-      (node &&
-        isAvailableOn(storage, node.name) &&
-        (isThin(dataset) || node.datasets?.has(dirname(dataset)))),
+      !storage || !dataset || (node && isAvailableOn(storage, node.name) && hasPoolFor(node, dataset)),
   );
 }
 

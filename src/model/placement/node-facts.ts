@@ -2,17 +2,14 @@
 
 import { type Answer, gather, type Probe } from "../../host/gather.ts";
 import type { Reader } from "../../host/host.ts";
-import { LIST_REPLICATED_LVS, READ_GUEST_FILES, READ_HARDWARE } from "../../host/programs.ts";
+import { READ_GUEST_FILES, READ_HARDWARE } from "../../host/programs.ts";
 import { unix } from "../../host/unix-text.ts";
 import type { GuestSetup } from "../../pve/guests/guest.ts";
 import { isAvailableOn, listVolumes } from "../../pve/guests/storage.ts";
-import type { PoolSpace } from "../../storage/pool.ts";
-import { LIST_THIN, parseThin, type ThinListing } from "../../storage/thin/list.ts";
-import { runTime } from "../../storage/zfs/names.ts";
-import { parseSpace, VOLUME_PROBES } from "../../storage/zfs/probes.ts";
+import { parseStorageFacts, STORAGE_PROBES, type StorageFacts } from "../../storage/probes.ts";
 import { NETWORK_UNIT } from "../records/network-status.ts";
 
-export interface NodeFacts {
+export interface NodeFacts extends StorageFacts {
   readonly name: string;
   readonly hardware: Hardware | undefined;
   /** The major version of Proxmox VE. */
@@ -21,12 +18,6 @@ export interface NodeFacts {
   readonly servesNetwork: boolean | undefined;
   /** By path, or by the id of a volume on a directory storage. Nothing is known about a name that is not in it. */
   readonly files: ReadonlyMap<string, FileFacts>;
-  /** Every dataset of the imported pools. */
-  readonly datasets: ReadonlyMap<string, DatasetFacts> | undefined;
-  /** Its thin pools and their volumes, which are listed only if it takes part in a job on LVM-thin. See thin-facts.ts. */
-  readonly thin?: ThinListing | undefined;
-  /** By a storage's dataset. */
-  readonly space: ReadonlyMap<string, PoolSpace> | undefined;
   /** The volumes on each shared storage that was listed, or the reason why the listing failed. */
   readonly volumes: ReadonlyMap<string, ReadonlySet<string> | string>;
 }
@@ -74,21 +65,13 @@ interface FileFacts {
   readonly digest: string | undefined;
 }
 
-interface DatasetFacts {
-  /** When the newest replication run that has arrived began, or 0 if there was none. */
-  readonly syncedMs: number;
-  /** It is encrypted, and its key is not loaded. */
-  readonly isLocked: boolean;
-}
-
 /** They are the same for every node, and start none of Proxmox's slow programs. */
 export const NODE_PROBES = {
   nodeHardware: { argv: READ_HARDWARE, seconds: 20 },
   nodeFiles: { argv: READ_GUEST_FILES, seconds: 20 },
   nodeRelease: { argv: ["dpkg-query", "-W", "pve-manager"], seconds: 20 },
   nodeNetwork: { argv: ["systemctl", "is-active", NETWORK_UNIT], seconds: 20 },
-  ...VOLUME_PROBES,
-  nodeThin: { argv: [...LIST_REPLICATED_LVS, ...LIST_THIN.slice(1)], seconds: 30 },
+  ...STORAGE_PROBES,
 } as const satisfies Record<string, Probe>;
 
 /** The facts of a node that did not answer are those of no answers. */
@@ -101,7 +84,6 @@ export function parseNodeFacts(name: string, answers: ReadonlyMap<string, Answer
     ([, kind = "", digest, path = ""]) =>
       [path, { kind, digest: digest === "-" ? undefined : digest }] as const,
   );
-  const lvs = output("nodeThin");
   const unitState = answers.get("nodeNetwork")?.stdout.trim();
   return {
     name,
@@ -109,9 +91,7 @@ export function parseNodeFacts(name: string, answers: ReadonlyMap<string, Answer
     release: Number(/\t(\d+)/.exec(output("nodeRelease") ?? "")?.[1]) || undefined,
     servesNetwork: unitState ? unitState === "active" : undefined,
     files: new Map(files),
-    datasets: parseDatasets(output("nodeDatasets"), output("nodeSnapshots")),
-    thin: lvs === undefined ? undefined : parseThin(lvs),
-    space: answers.get("poolSpace")?.exitCode ? undefined : parseSpace(output("poolSpace") ?? ""),
+    ...parseStorageFacts(answers),
     volumes: new Map(),
   };
 }
@@ -179,17 +159,4 @@ function parseHardware(text: string): Hardware | undefined {
     cpuModels: one("models"),
     revisions: new Map(all("revision").map(([version = "", highest]) => [version, Number(highest)])),
   };
-}
-
-function parseDatasets(datasets: string | undefined, snapshots: string | undefined): NodeFacts["datasets"] {
-  if (datasets === undefined || snapshots === undefined) return undefined;
-  const synced = new Map<string, number>();
-  for (const [, dataset = "", name = ""] of snapshots.matchAll(unix(/^(.+)@(.+)$/gm)))
-    synced.set(dataset, Math.max(synced.get(dataset) ?? 0, runTime({ name }) * 1000));
-  return new Map(
-    [...datasets.matchAll(unix(/^(.+)\t(.+)$/gm))].map(([, name = "", key]) => [
-      name,
-      { syncedMs: synced.get(name) ?? 0, isLocked: key === "unavailable" },
-    ]),
-  );
 }

@@ -4,6 +4,7 @@ import { UserError } from "../../../errors.ts";
 import { formatGuests } from "../../../format.ts";
 import type { Reader } from "../../../host/host.ts";
 import type { Cluster } from "../../../model/cluster.ts";
+import { thinFactsOf } from "../../../model/disks/probed.ts";
 import type { Volume } from "../../../model/disks/volume.ts";
 import { type ClusterFacts, readClusterFacts } from "../../../model/guests/cluster-facts.ts";
 import { withChangedSettings } from "../../../model/guests/left-out.ts";
@@ -24,7 +25,6 @@ import {
 } from "../../../model/placement/assessment.ts";
 import { type NodeFacts, readNodeFacts } from "../../../model/placement/node-facts.ts";
 import type { Outage } from "../../../model/placement/storage-fate.ts";
-import { thinFactsOf } from "../../../model/placement/thin-facts.ts";
 import type { SettingChange } from "../../../model/records/adjustments.ts";
 import {
   adjustSections,

@@ -2,8 +2,8 @@
 
 import { dirname } from "node:path/posix";
 import { UserError } from "../../../errors.ts";
-import { clock } from "../../../host/clock.ts";
 import type { Cluster } from "../../../model/cluster.ts";
+import { withReplicas } from "../../../model/disks/probed.ts";
 import type { ReplicaFacts } from "../../../model/disks/replicas.ts";
 import { readClusterFacts } from "../../../model/guests/cluster-facts.ts";
 import { assessGuest, withGuest } from "../../../model/placement/assess.ts";
@@ -116,11 +116,9 @@ export class Target {
     );
     // The snippets are copied once the guest has a job.
     const snippets = snippetsOf(guest, facts.storages).map(({ volid }) => [volid, COPIED] as const);
-    const sent = disks.map(({ dataset }) => [dataset, { syncedMs: clock.now(), isLocked: false }] as const);
     const future = {
-      ...rivals.reduce(withGuest, node),
+      ...rivals.reduce(withGuest, withReplicas(node, disks)),
       files: new Map([...node.files, ...snippets]),
-      datasets: new Map([...(node.datasets ?? []), ...sent]),
     };
     const jobs = parseSections(`local: ${guest.id}-0\n\ttarget ${name}\n`);
     const home = this.homes.get(source.name) ?? (await readNodeFacts(source, []));

@@ -25,6 +25,7 @@ import {
 import { replicaStorage, volidOn } from "../../../pve/guests/storage-on-node.ts";
 import { jobsOf } from "../../../pve/replication/jobs.ts";
 import { isThin } from "../../../storage/volume-names.ts";
+import { findReplica } from "../../disks/probed.ts";
 import type { ClusterFacts } from "../../guests/cluster-facts.ts";
 import { isSplitByRename, MERGE_ADVICE } from "../../storages/renamed-storage.ts";
 import { whyUnreplicable } from "../../storages/unreplicable.ts";
@@ -32,7 +33,7 @@ import type { Source } from "../assessment.ts";
 import type { NodeFacts } from "../node-facts.ts";
 import { Context } from "./context.ts";
 import { whyNotPath } from "./devices.ts";
-import { findOnThin, findOnZfs } from "./replicas.ts";
+import { checkThinReplica } from "./replicas.ts";
 import {
   moveAdvice,
   survivingBackup,
@@ -257,7 +258,8 @@ function withoutReplica({ cluster, guest, node }: Context, volume: GuestVolume):
 function locateReplica(context: Context, { slot, volid }: GuestVolume, dataset: string): Presence {
   const { node, cluster, guest } = context;
   const { name } = node;
-  const replica = isThin(dataset) ? findOnThin(context, dataset, slot) : findOnZfs(context, dataset);
+  if (isThin(dataset)) checkThinReplica(context, dataset, slot);
+  const replica = findReplica(cluster.storages, node, guest, dataset);
   if (replica && "why" in replica) return { ...replica, isUnknown: true };
   // A dataset without a replication snapshot is half of an initial sync.
   if (!replica?.syncedMs) {

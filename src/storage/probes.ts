@@ -1,0 +1,96 @@
+/**
+ * What the health checks, the placement and the monitor ask about a node's storage. These are probes, so that they share
+ * one round trip with the other questions to that node. The monitors of different releases exchange them by name.
+ */
+
+import type { Answer, Probe } from "../host/gather.ts";
+import { LIST_REPLICATED_LVS } from "../host/programs.ts";
+import { rememberLast } from "../host/remember-last.ts";
+import { unix } from "../host/unix-text.ts";
+import type { PoolSpace } from "./pool.ts";
+import { LIST_THIN, parseThin, type ThinListing } from "./thin/list.ts";
+import LIST_STORAGES from "./zfs/list-storages.pl" with { type: "text" };
+import { runTime } from "./zfs/names.ts";
+import { HEALTH_PROBE, parseSpace, parseUnhealthyPools, SPACE_PROBE, VOLUME_PROBES } from "./zfs/probes.ts";
+
+type Answers = ReadonlyMap<string, Answer>;
+
+export const POOL_PROBES = { poolHealth: HEALTH_PROBE, poolSpace: SPACE_PROBE } as const;
+
+/** `hasJobs` says that the node takes part in replication. */
+export function parsePools(answers: Answers | undefined, hasJobs: boolean) {
+  const space = outputOf(answers, "poolSpace") ?? "";
+  return {
+    // `zpool` also fails on a node whose owner has no use for the ZFS module.
+    isUnknown: (space !== "" || hasJobs) && Boolean(answers?.get("poolHealth")?.exitCode),
+    unhealthy: parseUnhealthyPools(outputOf(answers, "poolHealth") ?? ""),
+    space: spaceIn(space),
+  };
+}
+
+/** The monitor sees the same answer of each node in many rounds. */
+const spaceIn = rememberLast(parseSpace, 8);
+
+export const STORAGE_PROBES = {
+  ...VOLUME_PROBES,
+  nodeThin: { argv: [...LIST_REPLICATED_LVS, ...LIST_THIN.slice(1)], seconds: 30 },
+} as const satisfies Record<string, Probe>;
+
+/** A part that could not be read is undefined. src/model/disks/probed.ts finds a guest's replicas in these facts. */
+export interface StorageFacts {
+  /** Every dataset of the imported pools. */
+  readonly datasets: ReadonlyMap<string, DatasetFacts> | undefined;
+  /** The thin pools and their volumes, which are listed only if the node takes part in a job on LVM-thin. */
+  readonly thin?: ThinListing | undefined;
+  /** By a storage's dataset. */
+  readonly space: ReadonlyMap<string, PoolSpace> | undefined;
+}
+
+interface DatasetFacts {
+  /** When the newest replication run that has arrived began, or 0 if there was none. */
+  readonly syncedMs: number;
+  /** It is encrypted, and its key is not loaded. */
+  readonly isLocked: boolean;
+}
+
+export function parseStorageFacts(answers: Answers): StorageFacts {
+  const lvs = outputOf(answers, "nodeThin");
+  return {
+    datasets: parseDatasets(outputOf(answers, "nodeDatasets"), outputOf(answers, "nodeSnapshots")),
+    thin: lvs === undefined ? undefined : parseThin(lvs),
+    space: answers.get("poolSpace")?.exitCode ? undefined : spaceIn(outputOf(answers, "poolSpace") ?? ""),
+  };
+}
+
+function outputOf(answers: Answers | undefined, probe: keyof (typeof POOL_PROBES & typeof STORAGE_PROBES)) {
+  const answer = answers?.get(probe);
+  return answer?.exitCode === 0 ? answer.stdout : undefined;
+}
+
+function parseDatasets(
+  datasets: string | undefined,
+  snapshots: string | undefined,
+): StorageFacts["datasets"] {
+  if (datasets === undefined || snapshots === undefined) return undefined;
+  const synced = new Map<string, number>();
+  for (const [, dataset = "", name = ""] of snapshots.matchAll(unix(/^(.+)@(.+)$/gm)))
+    synced.set(dataset, Math.max(synced.get(dataset) ?? 0, runTime({ name }) * 1000));
+  return new Map(
+    [...datasets.matchAll(unix(/^(.+)\t(.+)$/gm))].map(([, name = "", key]) => [
+      name,
+      { syncedMs: synced.get(name) ?? 0, isLocked: key === "unavailable" },
+    ]),
+  );
+}
+
+/** Filters that reduce an answer to what its parser uses, by the name of the probe. */
+export const STORAGE_FILTERS = {
+  nodeSnapshots: (text: string) => text.match(unix(/^.+@__replicate_\d.+\n/gm))?.join("") ?? "",
+};
+
+/** The form of any probe that may run all day, because it does not wake the disks of a pool that is no storage. */
+export function withoutWakingDisks(probe: Probe): Probe {
+  const [program, verb, ...options] = probe.argv;
+  const isListing = program === "zfs" && verb === "list";
+  return isListing ? { ...probe, argv: ["perl", "-e", LIST_STORAGES, "--", ...options] } : probe;
+}
