@@ -17,12 +17,11 @@ type Answers = ReadonlyMap<string, Answer>;
 
 export const POOL_PROBES = { poolHealth: HEALTH_PROBE, poolSpace: SPACE_PROBE } as const;
 
-/** `hasJobs` says that the node takes part in replication. */
-export function parsePools(answers: Answers | undefined, hasJobs: boolean) {
+export function parsePools(answers: Answers | undefined, hasZfsJobs: boolean) {
   const space = outputOf(answers, "poolSpace") ?? "";
   return {
     // `zpool` also fails on a node whose owner has no use for the ZFS module.
-    isUnknown: (space !== "" || hasJobs) && Boolean(answers?.get("poolHealth")?.exitCode),
+    isUnknown: (space !== "" || hasZfsJobs) && Boolean(answers?.get("poolHealth")?.exitCode),
     unhealthy: parseUnhealthyPools(outputOf(answers, "poolHealth") ?? ""),
     space: spaceIn(space),
   };
@@ -55,10 +54,11 @@ interface DatasetFacts {
 
 export function parseStorageFacts(answers: Answers): StorageFacts {
   const lvs = outputOf(answers, "nodeThin");
+  const space = outputOf(answers, "poolSpace");
   return {
     datasets: parseDatasets(outputOf(answers, "nodeDatasets"), outputOf(answers, "nodeSnapshots")),
     thin: lvs === undefined ? undefined : parseThin(lvs),
-    space: answers.get("poolSpace")?.exitCode ? undefined : spaceIn(outputOf(answers, "poolSpace") ?? ""),
+    space: space === undefined ? undefined : spaceIn(space),
   };
 }
 

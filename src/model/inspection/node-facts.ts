@@ -77,8 +77,10 @@ export function factsOf(
   const shaping = isLate("shaper") ? undefined : text("shaping");
   const prefs = prefsIn(text("prefs") ?? "");
   const addresses = parseAddresses(text("addresses") ?? "");
-  const hasJobs = jobs.some(({ guest, target }) => [target, owners?.get(guest)].includes(node.name));
-  const pools = parsePools(gathered?.answers, hasJobs);
+  const hasZfsJobs = jobs.some(
+    ({ kind, guest, target }) => kind === "zfs" && [target, owners?.get(guest)].includes(node.name),
+  );
+  const pools = parsePools(gathered?.answers, hasZfsJobs);
   return {
     ...node,
     ageMs: 0,

@@ -32,10 +32,13 @@ test("a suspended pool is not taken for an empty one, even beside a pool that th
       });
   }));
 
+const THIN_JOB = "thin: 100-thin0\n\ttarget pve1\n";
+
 test.each<[string, Record<string, string>, string[], string[]]>([
   ["fails on a node with datasets", { poolSpace: "rpool\t1\t9\n" }, [], ["danger"]],
   ["fails on the target of a job", { copyJobs: "local: 100-0\n\ttarget pve1\n" }, [], ["danger"]],
   ["fails on a node without ZFS", {}, [], []],
+  ["fails on the target of a job on LVM-thin", { thinJobs: THIN_JOB }, [], []],
   ["is late like everything else", {}, ["poolHealth", "conf"], []],
 ])("the finding for a zpool list that %s", (_, texts, late, levels) => {
   const answers = new Map(Object.entries(texts).map(([name, stdout]) => [name, { exitCode: 0, stdout }]));

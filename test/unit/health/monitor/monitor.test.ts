@@ -206,6 +206,7 @@ describe("the monitor", () => {
         nodeHardware: "cpus 4\narch x86_64\navailable 8000000\nmachines pc-i440fx-10.0\n",
         nodeRelease: "pve-manager\t9.2.11\n",
         nodeDatasets: "tank\t-\ntank/vm-100-disk-0\t-\n",
+        poolSpace: "",
         nodeSnapshots: `tank/vm-100-disk-0@__replicate_100-0_${nowS - 600}__\n`,
         rings: `${nowS - 360}.0 pve1 corosync[1]: A new membership (1.5) was formed. Members left: 3\n`,
       });

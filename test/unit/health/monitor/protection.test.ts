@@ -33,6 +33,7 @@ function reports(cores: number, times: readonly number[], log = "") {
     nodeHardware: "cpus 4\narch x86_64\navailable 8000000\nmachines pc-i440fx-10.0\n",
     nodeRelease: "pve-manager\t9.2.11\n",
     nodeDatasets: "tank\t-\ntank/vm-100-disk-0\t-\ntank/vm-101-disk-0\t-\n",
+    poolSpace: "",
     nodeSnapshots: `tank/vm-100-disk-0@${SYNCED}\ntank/vm-101-disk-0@${SYNCED}\n`,
   };
   return new Map(
@@ -109,7 +110,7 @@ test("the other monitors get no configurations, only replication snapshots, and 
     nodeDatasets: "tank/a\t-\n".repeat(50_000),
   });
   const own = { answers, late: new Set<string>(), clockMs: NOW, oldestMs: NOW, seldomMs: 5 };
-  const text = reportText(own, { told: {}, isBeating: false }, []);
+  const text = reportText(own, { told: {}, resolved: [], affected: {}, isBeating: false }, []);
   const report = readReport(text, NOW, { aheadMs: 0, accuracyMs: 0 });
   expect(report?.answers).toEqual(answersOf({ nodeSnapshots: `tank/a@${SYNCED}\n` }));
   expect(report?.seldomMs).toBe(5);

@@ -78,6 +78,7 @@ export function nodeOf(name: string, spec: NodeSpec = {}): NodeFacts {
       .map(([path, kind]) => `${kind.includes(" ") ? kind : `${kind} -`} ${path}\n`)
       .join(""),
     nodeDatasets: `p\t-\n${synced.map(([volume]) => `p/${volume}\t${spec.key ?? "-"}\n`).join("")}`,
+    poolSpace: "",
     nodeSnapshots: synced
       .map(([volume, time]) => `p/${volume}@${time ? `__replicate_1-0_${time}__` : "daily"}\n`)
       .join(""),

@@ -33,3 +33,7 @@ test("space that cannot be read is unknown, and does not prevent a failover", ()
   const { space } = parseNodeFacts("b", new Map([["poolSpace", { exitCode: 1, stdout: "" }]]));
   expect(outcomeWith(space)).toBe("starts; unknown: the free space on b could not be read");
 });
+
+test("space that is not listed in time is unknown too", () => {
+  expect(outcomeWith(nodeOf("b", { silent: ["poolSpace"] }).space)).toStartWith("starts; unknown");
+});
