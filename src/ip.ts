@@ -80,3 +80,8 @@ export function networkOf(address: string, bits: number): string {
 function asNumber(address: string): number {
   return address.split(".").reduce((sum, part) => sum * 256 + Number(part), 0);
 }
+
+/** The host and the TCP port to which an HTTP or HTTPS URL leads. */
+export function endpointOf({ hostname, port, protocol }: URL): [host: string, port: number] {
+  return [hostname.replace(/^\[|\]$/g, ""), Number(port || (protocol === "http:" ? 80 : 443))];
+}

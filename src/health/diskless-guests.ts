@@ -1,8 +1,8 @@
 import { thinFactsOf } from "../model/disks/probed.ts";
 import { returnAdvice } from "../model/disks/unreplicated.ts";
 import type { GuestConfigs } from "../model/guests/guest-configs.ts";
+import { jobsOfGuest } from "../model/placement/checks/volumes.ts";
 import type { NodeFacts } from "../model/placement/node-facts.ts";
-import { jobsOf } from "../pve/replication/jobs.ts";
 import type { Finding } from "./finding.ts";
 
 /** Finds the guests that HA or the owner has moved to a replica on LVM-thin, in which Proxmox sees no disks. */
@@ -15,7 +15,7 @@ export function disklessFindings({ cluster, guests }: GuestConfigs, nodes: reado
       return thin && disks.flatMap(({ dataset = "" }) => thin.volumes.get(dataset) ?? []);
     };
     const replica = disksOn(home)?.find(({ needsPromotion }) => needsPromotion);
-    const jobs = jobsOf({ jobs: cluster.jobs, homes: new Map([[id, home]]) }, id);
+    const jobs = jobsOfGuest(cluster, guest);
     const origin = (jobs.find((job) => job.id === replica?.lastJob) ?? jobs[0])?.target;
     // A rollback removes a disk for a moment.
     if (!replica || origin === undefined || settings.has("lock")) return [];

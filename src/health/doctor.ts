@@ -1,7 +1,7 @@
 import { UserError } from "../errors.ts";
 import { gather } from "../host/gather.ts";
 import type { Host } from "../host/host.ts";
-import { pollUntil, withDeadline } from "../host/run.ts";
+import { pollUntil } from "../host/run.ts";
 import { applySteps, type Step } from "../host/step.ts";
 import { agreed, type Consent, type Ui } from "../host/ui.ts";
 import type { Cluster } from "../model/cluster.ts";
@@ -21,7 +21,7 @@ import { stoppedGuestFindings } from "./checks/stopped-guests.ts";
 import { readOffloadFindings } from "./checks/versions.ts";
 import { CHECKS, diagnose, STANDALONE_CHECKS } from "./diagnose.ts";
 import { readGuestFindings, readLeftOutFindings } from "./doctor-guests.ts";
-import { type Finding, reportOf } from "./finding.ts";
+import { type Finding, ifInTime, reportOf } from "./finding.ts";
 import { withFootprint } from "./footprint.ts";
 import { readRenamedStorages } from "./renamed-storages.ts";
 import { doctorLines, lateNodes, standaloneLines } from "./report.ts";
@@ -59,12 +59,8 @@ export async function diagnoseCluster(
   const configs = parseGuestConfigs(gathered?.answers);
   if (!inspection) {
     // This is only advice, which must not hold up the findings of a host whose /etc/pve or pool hangs.
-    const reading =
-      readLeftovers && withDeadline(readLeftovers(cluster), withinMs, () => new Error("it is late"));
-    const [host, left = []] = await Promise.all([
-      inspectHost(cluster.here, withinMs),
-      reading?.catch(() => []),
-    ]);
+    const reading = readLeftovers && ifInTime(readLeftovers(cluster), withinMs);
+    const [host, left = []] = await Promise.all([inspectHost(cluster.here, withinMs), reading]);
     const shells = new Map(host.members.map(({ name }) => [name, cluster.here]));
     const damaged = await readStateFindings({ facts: host, shells }, configs !== undefined, withinMs);
     const findings = diagnose(host, [...STANDALONE_CHECKS, () => damaged, () => left]);

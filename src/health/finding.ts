@@ -1,4 +1,5 @@
 import type { Host } from "../host/host.ts";
+import { withDeadline } from "../host/run.ts";
 import type { StepResult } from "../host/step.ts";
 import type { InspectedCluster } from "../model/inspection/inspected.ts";
 import type { Problem } from "../model/problem.ts";
@@ -22,6 +23,11 @@ export interface Repair {
 
 /** A check is a pure function of the facts. */
 export type Check = (facts: InspectedCluster) => readonly Finding[];
+
+/** For findings that must not hold up the others. Another check reports a node that is late or cannot be read. */
+export function ifInTime(reading: Promise<Finding[]>, withinMs: number): Promise<Finding[]> {
+  return withDeadline(reading, withinMs, () => new Error("it is late")).catch(() => []);
+}
 
 /** A finding as --json shows it. */
 export interface FindingReport extends Omit<Finding, "repair"> {

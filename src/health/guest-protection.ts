@@ -7,11 +7,13 @@ import { placeGuests } from "../model/placement/assess.ts";
 import {
   type Assessment,
   type AssessOptions,
+  dataTimeOf,
   formatAdjustments,
   isRisky,
   type Obstacle,
   type Verdict,
   verdictOf,
+  withoutData,
 } from "../model/placement/assessment.ts";
 import type { NodeFacts } from "../model/placement/node-facts.ts";
 import { failsOverOnlyByName } from "../model/placement/routers.ts";
@@ -59,22 +61,13 @@ export function assessProtection(
   return all.sort((a, b) => Number(a.guest.id) - Number(b.guest.id));
 }
 
-const NO_OTHER_NODE: Assessment = {
-  node: "",
-  source: { kind: "none" },
-  obstacles: [{ key: "node", why: "there is no other node", fix: "run tailmox up on a second host" }],
-  adjustments: [],
-  cards: [],
-  unknowns: [],
-  remarks: [],
-};
+const NO_OTHER_NODE = withoutData("", [
+  { key: "node", why: "there is no other node", fix: "run tailmox up on a second host" },
+]);
 
-const NO_OTHER_SITE: Assessment = {
-  ...NO_OTHER_NODE,
-  obstacles: [
-    { key: "node", why: "there is no node at another site", fix: "run tailmox up on a host at another site" },
-  ],
-};
+const NO_OTHER_SITE = withoutData("", [
+  { key: "node", why: "there is no node at another site", fix: "run tailmox up on a host at another site" },
+]);
 
 /** Whether the guest is known to start. */
 export function survives(verdict: Verdict): boolean {
@@ -136,7 +129,7 @@ export interface ProtectionReport extends Pick<Assessment, "unknowns" | "remarks
 export function protectionReport(assessment: Assessment, nowMs: number): ProtectionReport {
   const { node, source, obstacles, adjustments, cards, unknowns, remarks } = assessment;
   const backup = source.kind === "backup" ? source.backup : undefined;
-  const timeMs = source.kind === "replica" ? source.syncedMs : backup?.timeMs;
+  const timeMs = dataTimeOf(source);
   const problemOf = ({ key, why, fix }: Problem) => ({ key, why, fix });
   return {
     verdict: verdictOf(assessment),

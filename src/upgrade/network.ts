@@ -6,6 +6,7 @@ import { needsTailnetForQuorum } from "../health/index.ts";
 import type { Reader } from "../host/host.ts";
 import { TRY_CONNECT } from "../host/programs.ts";
 import { isSameLan } from "../host/same-lan.ts";
+import { endpointOf } from "../ip.ts";
 import type { InspectedCluster } from "../model/inspection/inspected.ts";
 import { inspectedSiteOf } from "../model/inspection/sites.ts";
 import { readTailnet } from "../tailnet/cli/tailnet.ts";
@@ -44,11 +45,8 @@ async function whyNoControlServer(host: Reader): Promise<string | undefined> {
   if (!tailnet.status.self.online) return "tailscaled is not connected to it";
   // tailscaled keeps an old connection for minutes after the server or DNS has gone, but a boot needs a new one.
   const url = URL.parse(tailnet.prefs.loginServer) ?? new URL("https://controlplane.tailscale.com");
-  const [name, port] = [
-    url.hostname.replace(/^\[|\]$/g, ""),
-    url.port || (url.protocol === "http:" ? "80" : "443"),
-  ];
-  const { exitCode, stderr } = await host.run([...TRY_CONNECT, name, port], { timeoutMs: 40_000 });
+  const [name, port] = endpointOf(url);
+  const { exitCode, stderr } = await host.run([...TRY_CONNECT, name, String(port)], { timeoutMs: 40_000 });
   return exitCode === 0 ? undefined : `a new connection to ${url.host} failed: ${lastLines(stderr, 1)}`;
 }
 

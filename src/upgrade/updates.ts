@@ -5,6 +5,7 @@ import type { Reader } from "../host/host.ts";
 import { plain } from "../host/log.ts";
 import { versionThere } from "../host/program.ts";
 import { LIST_REBOOT_REASONS, LIST_UPDATES } from "../host/programs.ts";
+import { runOrThrow } from "../host/run.ts";
 import { unix } from "../host/unix-text.ts";
 import { VERSION } from "../version.ts";
 import { type Kernels, kernelToTry, readKernels } from "./kernel.ts";
@@ -180,13 +181,12 @@ async function assertSpace(host: Reader, path: string, neededBytes: number): Pro
 
 /** Throws E_UPGRADE if the node does not answer. */
 export async function needsReboot(host: Reader, kernels: Kernels): Promise<boolean> {
-  const { exitCode, stdout, stderr } = await host.run(LIST_REBOOT_REASONS, { timeoutMs: 30_000 });
-  if (exitCode !== 0) {
-    throw new UserError("E_UPGRADE", `could not determine whether ${host.name} needs a reboot`, {
-      likely: lastLines(stderr, 3) || "it gave no reason",
+  const failure = (_: string, likely: string) =>
+    new UserError("E_UPGRADE", `could not determine whether ${host.name} needs a reboot`, {
+      likely,
       fix: "run tailmox doctor, then run tailmox upgrade again",
     });
-  }
+  const { stdout } = await runOrThrow(host, LIST_REBOOT_REASONS, failure, { timeoutMs: 30_000 });
   const reasons = plain(stdout).split("\n").filter(Boolean);
   const isOtherKernel = (reason: string) =>
     reason.startsWith("vmlinuz-") && reason !== `vmlinuz-${kernels.running}`;

@@ -1,10 +1,10 @@
 import { HOSTS_TEMPLATE, readHostsManager } from "../../host/cloud-init.ts";
 import type { Reader } from "../../host/host.ts";
-import { withDeadline } from "../../host/run.ts";
 import { inTailnetRange } from "../../ip.ts";
 import { readLoginProblems } from "../../model/access/root-login.ts";
 import type { Inspection } from "../../model/inspection/inspect.ts";
 import type { Finding } from "../finding.ts";
+import { ifInTime } from "../finding.ts";
 
 /** Checks sshd, root's shell and configuration management on the nodes in `shells`. Only `doctor` does this. */
 export async function readCustomizationFindings(
@@ -19,7 +19,7 @@ export async function readCustomizationFindings(
     return [
       readLoginProblems(shell, { name, address, sources }, withinMs),
       // A node whose files cannot be read has the finding "state-unchecked".
-      withDeadline(cloudInit(shell, name, address), withinMs, () => new Error("it is late")).catch(() => []),
+      ifInTime(cloudInit(shell, name, address), withinMs),
     ];
   });
   return (await Promise.all(found)).flat();

@@ -1,10 +1,9 @@
 import type { Host } from "../../host/host.ts";
-import { inTailnetRange } from "../../ip.ts";
-import { selfHosted } from "../../model/guests/boot-needs.ts";
+import { endpointOf, inTailnetRange } from "../../ip.ts";
 import type { InspectedCluster, InspectedNode } from "../../model/inspection/inspected.ts";
 import { isStarting } from "../../model/inspection/node-facts.ts";
 import { inspectedSiteOf, inspectedSites } from "../../model/inspection/sites.ts";
-import { AFTER_HEADSCALE_LOGOUT } from "../../tailnet/cli/login.ts";
+import { AFTER_HEADSCALE_LOGOUT, ownLoginServer } from "../../tailnet/cli/login.ts";
 import { DEFAULT_TAG } from "../../tailnet/cli/tailnet.ts";
 import type { Check, Finding } from "../finding.ts";
 import { firstFailedSite } from "./votes.ts";
@@ -56,7 +55,7 @@ function loginAdvice({ name, tailnet, prefs, login }: InspectedNode): string {
   if (tailnet?.state !== "NeedsLogin") return command;
   // An expired login keeps its settings, and they are more recent than the record.
   const server = prefs?.loginServer || login?.loginServer;
-  const own = selfHosted(server ?? "");
+  const own = ownLoginServer(server) ?? "";
   const more = login
     ? ""
     : `, and the ${server ? "--tag" : "--login-server and --tag"} of the first setup, if any`;
@@ -112,8 +111,7 @@ export async function withControlServerTried(
   const own = facts.members.find((node) => reachesNoOtherSite(node, facts));
   const url = URL.parse(own?.prefs?.loginServer ?? "");
   if (!own?.tailnet?.self.online || !url) return facts;
-  const port = Number(url.port || (url.protocol === "http:" ? 80 : 443));
-  const { kind } = await here.tryTcp(url.hostname.replace(/^\[|\]$/g, ""), port, 3_000);
+  const { kind } = await here.tryTcp(...endpointOf(url), 3_000);
   // A refusal also proves that the network works.
   if (kind === "open" || kind === "refused") return facts;
   const tailnet = { ...own.tailnet, self: { ...own.tailnet.self, online: false } };

@@ -3,11 +3,11 @@ import { clock } from "../../host/clock.ts";
 import { hasListedReplicas } from "../../model/disks/probed.ts";
 import type { ClusterFacts } from "../../model/guests/cluster-facts.ts";
 import { failoversOf, type InspectedCluster } from "../../model/inspection/inspected.ts";
-import { verdictOf } from "../../model/placement/assessment.ts";
+import { type Obstacle, verdictOf } from "../../model/placement/assessment.ts";
 import type { NodeFacts } from "../../model/placement/node-facts.ts";
 import { isOpen } from "../../model/records/failovers.ts";
 import { describeSpace } from "../../model/storages/space.ts";
-import { haServiceId } from "../../pve/guests/guest.ts";
+import { type GuestSetup, haServiceId } from "../../pve/guests/guest.ts";
 import { jobsOf } from "../../pve/replication/jobs.ts";
 import type { Finding } from "../finding.ts";
 import { fixesOf, type GuestProtection, problemsOf } from "../guest-protection.ts";
@@ -57,33 +57,11 @@ export function guestFindings(
     const isAboutPool = (why: string) =>
       isPoolReported && [...(there.space?.values() ?? [])].some((one) => describeSpace(node, one) === why);
     if (blockers.length > 0 && blockers.every(({ why }) => isAboutPool(why))) return [];
-    const cannotStart = {
-      ...about,
-      id: "guest-cannot-start",
+    if (blockers.length > 0) {
       // HA's obstacles do not depend on the node that could start the guest.
-      what: `${title} ${blockers.every(({ key }) => key === "ha") ? "may stay off" : `cannot start on ${node}`} if ${home} fails: ${reasons}`,
-    };
-    if (guest.ha === "disabled" && blockers.length > 0)
-      return [
-        {
-          ...cannotStart,
-          level: "advice",
-          why: "It is switched off on purpose, and a failover leaves it off.",
-        },
-      ];
-    // Free memory changes all the time, and a failover can be told to overcommit it.
-    if (blockers.length > 0 && blockers.every(({ override }) => override === "overcommit")) {
-      const why = `The guests of ${home} do not all fit. A failover starts this one only with --accept-risk memory.`;
-      return [{ ...cannotStart, level: "advice", why }];
+      const what = `${title} ${blockers.every(({ key }) => key === "ha") ? "may stay off" : `cannot start on ${node}`} if ${home} fails: ${reasons}`;
+      return [{ ...about, id: "guest-cannot-start", what, ...weightOf(guest, blockers) }];
     }
-    if (blockers.length > 0)
-      return [
-        {
-          ...cannotStart,
-          level: "danger",
-          why: "It has a replication job, but a failover would not start it.",
-        },
-      ];
     const job = jobs.find(({ target }) => target === node);
     if (source.kind === "replica" && job && !isSyncing && !jobs.some(({ isEnabled }) => isEnabled)) {
       return [
@@ -130,4 +108,15 @@ export function guestFindings(
       },
     ];
   });
+}
+
+function weightOf({ ha, home }: GuestSetup, blockers: readonly Obstacle[]): Pick<Finding, "level" | "why"> {
+  if (ha === "disabled")
+    return { level: "advice", why: "It is switched off on purpose, and a failover leaves it off." };
+  // Free memory changes all the time, and a failover can be told to overcommit it.
+  if (blockers.every(({ override }) => override === "overcommit")) {
+    const why = `The guests of ${home} do not all fit. A failover starts this one only with --accept-risk memory.`;
+    return { level: "advice", why };
+  }
+  return { level: "danger", why: "It has a replication job, but a failover would not start it." };
 }

@@ -139,17 +139,15 @@ function resumeAdvice({ guest, start }: OutageRecord, failed: string): string {
 function unfinishedMigrations({ members }: InspectedCluster): Finding[] {
   const own = members.find(({ here }) => here);
   return (own?.unfinishedMigrations ?? []).flatMap(
-    ({ guest, node, target, ageMs, notStarted, haState, needsNoStart }): Finding[] => {
-      if (needsNoStart) {
+    ({ guest, node, to: target, way, ageMs, notStarted, haState }): Finding[] => {
+      const unfinished = { id: "move-unfinished", guest, members: [node] };
+      // Such a record does not ask for the guest to be started.
+      if (way === "off") {
         const stay = node === target ? "" : `. To leave it where it is: tailmox migrate ${guest} ${node}`;
         return [
           {
-            ...{
-              id: "move-unfinished",
-              guest,
-              members: [node],
-              level: ageMs < 3_600_000 ? "advice" : "danger",
-            },
+            ...unfinished,
+            level: ageMs < 3_600_000 ? "advice" : "danger",
             what: `the migration of guest ${guest} to ${target} has not finished`,
             why: "Until it has, the guest may not be replicated, and HA may ignore it.",
             fix: `unless the migration is still in progress: tailmox migrate ${guest} ${target}${stay}`,
@@ -166,7 +164,7 @@ function unfinishedMigrations({ members }: InspectedCluster): Finding[] {
         const isOff = runs === false && !runsOn(members, target, guest);
         return [
           {
-            ...{ id: "move-unfinished", guest, members: [node] },
+            ...unfinished,
             level: ageMs < 3_600_000 && !isOff ? "advice" : "danger",
             what: `the migration of guest ${guest} to ${target} has not finished${isOff || runs === undefined ? `, and the guest ${off}` : ""}`,
             why: "It was running before the migration, and is meant to run afterwards.",

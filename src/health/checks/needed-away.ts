@@ -1,10 +1,10 @@
 /** Checks for nodes that depend on a guest which belongs to another node now, usually after a failover. */
 
-import { mayShareSite } from "../../model/guests/boot-needs.ts";
 import { inspectedNeeds } from "../../model/guests/probed-needs.ts";
 import type { InspectedCluster, InspectedNode } from "../../model/inspection/inspected.ts";
+import { inspectedSettings } from "../../model/inspection/sites.ts";
 import { isOpen } from "../../model/records/failovers.ts";
-import { parseSettings } from "../../model/settings/settings.ts";
+import { isSameSite } from "../../model/sites/sites.ts";
 import { configPath } from "../../pve/guests/guest.ts";
 import type { GuestProcess } from "../../pve/guests/processes.ts";
 import type { Finding } from "../finding.ts";
@@ -13,13 +13,13 @@ type Nodes = readonly InspectedNode[];
 
 /** A node reaches the address of an offsite guest only through the tailnet, which it cannot join without that guest. */
 export function neededGuestsAway({ members }: InspectedCluster): Finding[] {
-  const settings = settingsOf(members);
+  const settings = inspectedSettings({ members });
   const owners = members.find(({ quorum, owners }) => quorum?.quorate && owners)?.owners;
   // A node that answers has a working router, and a guess is too little to refuse every upgrade.
   const servers = inspectedNeeds(members, settings).filter(({ isRouter, isGuess }) => !isRouter && !isGuess);
   return servers.flatMap(({ guest, node }): Finding[] => {
     const owner = owners?.get(guest);
-    if (owner === undefined || mayShareSite(settings, node, owner)) return [];
+    if (owner === undefined || isSameSite(settings, node, owner) !== false) return [];
     return [
       {
         ...{ id: "needed-guest-away", level: "danger", guest, members: [node] },
@@ -40,7 +40,7 @@ export function strayRouterAdvice(
 ): Pick<Finding, "why" | "fix"> | undefined {
   const { id } = process;
   const needs = [
-    ...inspectedNeeds(members, settingsOf(members)),
+    ...inspectedNeeds(members, inspectedSettings({ members })),
     ...members.flatMap(({ bootNeeds }) => bootNeeds?.recorded ?? []),
   ];
   const records = members.flatMap(({ failovers }) => failovers?.records.filter(isOpen) ?? []);
@@ -56,8 +56,4 @@ export function strayRouterAdvice(
     why: `It is the router of ${node}, which cannot start it again without its configuration, and would stay cut off.`,
     fix: `do not stop it, and do not reboot ${node}. ${way}`,
   };
-}
-
-function settingsOf(members: Nodes) {
-  return members.find(({ settings }) => settings)?.settings ?? parseSettings(undefined);
 }

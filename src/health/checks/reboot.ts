@@ -4,12 +4,12 @@ import { neededAmong } from "../../model/guests/boot-needs.ts";
 import { inspectedNeeds } from "../../model/guests/probed-needs.ts";
 import type { InspectedCluster, InspectedNode } from "../../model/inspection/inspected.ts";
 import { isStarting } from "../../model/inspection/node-facts.ts";
+import { inspectedSettings } from "../../model/inspection/sites.ts";
 import { votesOf } from "../../model/inspection/votes.ts";
 import { joinObstacles, type StartObstacle, whyNotCovered } from "../../model/no-quorum/coverage.ts";
 import { reportsMask } from "../../model/parts/masks.ts";
 import { GUESTS_UNIT, START_UNIT, UNFIT_PROBLEM } from "../../model/records/no-quorum.ts";
 import { START_WITHOUT_QUORUM, type StartMode } from "../../model/settings/keys.ts";
-import { parseSettings } from "../../model/settings/settings.ts";
 import type { GuestSetup } from "../../pve/guests/guest.ts";
 import type { Check, Finding } from "../finding.ts";
 import { instanceOf } from "./instances.ts";
@@ -47,7 +47,7 @@ function unfinishedUpgrade({ members }: InspectedCluster): Finding[] {
 }
 
 function routerGuests(facts: InspectedCluster): Finding[] {
-  const settings = facts.members.find((node) => node.settings)?.settings ?? parseSettings(undefined);
+  const settings = inspectedSettings(facts);
   const needs = inspectedNeeds(facts.members, settings);
   return facts.members.flatMap((node): Finding[] => {
     const { name, bootNeeds, lanFallback } = node;

@@ -1,10 +1,11 @@
 import { counted } from "../../format.ts";
 import { CHECK_TIME_SERVICE } from "../../host/clock-skew.ts";
 import type { Host } from "../../host/host.ts";
-import { withDeadline } from "../../host/run.ts";
+import type { Inspection } from "../../model/inspection/inspect.ts";
 import type { InspectedCluster } from "../../model/inspection/inspected.ts";
 import { readOffloadFault } from "../../tailnet/cli/offload.ts";
 import type { Check, Finding } from "../finding.ts";
+import { ifInTime } from "../finding.ts";
 
 /** Checks the nodes' versions, clocks and certificates. */
 export const versionChecks: readonly Check[] = [clocks, certificates, oldCorosync, apart, tailscaleApart];
@@ -132,20 +133,16 @@ function tailscaleApart({ members }: InspectedCluster): Finding[] {
 
 /** Only `doctor` asks for these. They are advice, because they rest on other users' reports. */
 export async function readOffloadFindings(
-  { facts, shells }: { readonly facts: InspectedCluster; readonly shells: ReadonlyMap<string, Host> },
+  { facts, shells }: Inspection,
   withinMs: number,
 ): Promise<Finding[]> {
-  const found = facts.members.map(async ({ name, isRead }): Promise<Finding[]> => {
+  const read = async (host: Host): Promise<Finding[]> => {
+    const fault = await readOffloadFault(host);
+    return fault ? [{ ...fault, level: "advice", members: [host.name] }] : [];
+  };
+  const found = facts.members.map(({ name, isRead }) => {
     const host = shells.get(name);
-    if (!host || !isRead) return [];
-    const reading = withDeadline(
-      readOffloadFault({ ...host, name }),
-      withinMs,
-      () => new Error("it is late"),
-    );
-    // Other checks report a node that does not answer.
-    const fault = await reading.catch(() => undefined);
-    return fault ? [{ ...fault, level: "advice", members: [name] }] : [];
+    return host && isRead ? ifInTime(read({ ...host, name }), withinMs) : [];
   });
   return (await Promise.all(found)).flat();
 }

@@ -49,6 +49,12 @@ export function optionsOf(settings: Settings, installed: InstalledMonitor): Aler
   };
 }
 
+export function runsAsWanted(settings: Settings, installed: InstalledMonitor): boolean {
+  return (
+    installed.isRunning && Bun.deepEquals(installed, { ...installed, ...optionsOf(settings, installed) })
+  );
+}
+
 /** The steps that store what only this node knows so far. */
 export async function adoptionSteps(
   here: Host,

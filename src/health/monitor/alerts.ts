@@ -115,11 +115,7 @@ export function toNotify(
   notifiers: Notifiers,
   toldByOthers: Readonly<Record<string, string>>,
   isDue: (one: Watched) => boolean = ({ isNoted }) => isNoted,
-): {
-  readonly watched: readonly Watched[];
-  readonly came: readonly Watched[];
-  readonly went: readonly Watched[];
-} {
+): Watch {
   const notifies = isNotifier(notifiers);
   const came: Watched[] = [];
   const after = watched.map((one) => {

@@ -12,18 +12,15 @@ type MonitorEvent = ClusterView["events"][number];
 
 /** The monitor's database. No method throws, so the monitor keeps working without a disk. */
 export interface History {
-  /** Why saving fails at present, or undefined if it works. */
-  readonly lastError: string | undefined;
   /** Adds the current measurements, which are saved as averages over a few minutes. */
   add(figures: Figures, nowS: number): void;
-  /** Saves the measurements of the current step, although it is not over. */
-  flush(nowS: number): void;
   read(span: Span, nowS: number): HistoryView;
   addEvent(event: MonitorEvent): void;
   events(): readonly MonitorEvent[];
   /** Saves a value across restarts. */
   note(name: string, value: unknown): void;
   noted(name: string): unknown;
+  /** Also saves the measurements of the current step, although it is not over. */
   close(): void;
 }
 
@@ -57,7 +54,7 @@ create table if not exists note (name text primary key, value text not null) str
  * once when it works again.
  */
 export function openHistory(path: string, addNews: (ok: boolean, message: string) => void): History {
-  let lastError: string | undefined;
+  let isFailing = false;
   let db = open();
   let sums = new Map<string, { sum: number; count: number }>();
   let step: number | undefined;
@@ -76,10 +73,9 @@ export function openHistory(path: string, addNews: (ok: boolean, message: string
   }
 
   function fail(error: unknown): void {
-    const isNew = lastError === undefined;
-    lastError = messageOf(error);
     // Only the first error is reported, because its text may differ each time.
-    if (isNew) addNews(false, `History cannot be saved: ${lastError}`);
+    if (!isFailing) addNews(false, `History cannot be saved: ${messageOf(error)}`);
+    isFailing = true;
     if (!isDamaged(error)) return;
     db?.close();
     db = undefined;
@@ -135,15 +131,12 @@ export function openHistory(path: string, addNews: (ok: boolean, message: string
       return true;
     });
     // Only this write proves recovery. On a full disk, reads and some short writes still succeed.
-    if (!isSaved || lastError === undefined) return;
-    lastError = undefined;
+    if (!isSaved || !isFailing) return;
+    isFailing = false;
     addNews(true, "History is being saved again");
   }
 
-  const history: History = {
-    get lastError() {
-      return lastError;
-    },
+  return {
     add({ links, quorate }, nowS) {
       const now = nowS - (nowS % FINEST);
       if (step !== undefined && step !== now) write(step);
@@ -158,9 +151,6 @@ export function openHistory(path: string, addNews: (ok: boolean, message: string
         count(`loss ${from} ${to}`, lossRatio);
       }
       if (quorate !== undefined) count("quorate", quorate ? 1 : 0);
-    },
-    flush() {
-      if (step !== undefined) write(step);
     },
     read(span, nowS) {
       const { step, count } = TIERS[span];
@@ -214,11 +204,10 @@ export function openHistory(path: string, addNews: (ok: boolean, message: string
       return row ? JSON.parse(row.value) : undefined;
     },
     close() {
-      history.flush(0);
+      if (step !== undefined) write(step);
       db?.close();
     },
   };
-  return history;
 }
 
 const SHOWN_EVENTS = 50;

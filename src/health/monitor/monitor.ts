@@ -121,13 +121,13 @@ export function startMonitor(options: MonitorOptions): Monitor {
     const nowS = Math.floor(nowMs / 1000);
     for (const { level, text, time } of [...actions(answers, nowS), ...changes(facts, located, nowS)])
       note(level, text, time);
-    const quorate = facts.members.find((member) => member.here)?.quorum?.quorate;
+    const { quorum, prefs, tailnet } = facts.members.find((member) => member.here) ?? {};
+    const quorate = quorum?.quorate;
     history.add({ links: view.links, quorate }, nowS);
 
-    const loginServer = facts.members.find((member) => member.here)?.prefs?.loginServer;
     const { events, send, mail } = await alerter.round({
       ...{ facts, findings, peers: reports, passedS },
-      hasInternet: () => hasInternet(options.channels, loginServer),
+      hasInternet: () => hasInternet(options.channels, prefs?.loginServer),
     });
     // The events have had the outage since it began.
     const others = (some: readonly Watched[]) => distinct(some.filter((one) => !isAboutOutage(one)));
@@ -179,14 +179,17 @@ export function startMonitor(options: MonitorOptions): Monitor {
       },
       events: recent,
     });
-    const dnsName = facts.members.find((member) => member.here)?.tailnet?.self.dnsName;
+    const dnsName = tailnet?.self.dnsName;
     // If the host's name was already taken, its name in the tailnet differs.
     if (dnsName !== undefined) names.add(dnsName).add(dnsName.split(".")[0] ?? "");
+    const read = (span: Span) =>
+      onRequest(() => JSON.stringify(history.read(span, Math.floor(clock.now() / 1000))));
+    const spans = { day: read("day"), month: read("month"), year: read("year") };
     served = {
       view: onRequest(() => JSON.stringify(full())),
       metrics: onRequest(() => metricsOf(facts, full())),
       facts: ownReport(),
-      history: cached((span) => JSON.stringify(history.read(span, Math.floor(clock.now() / 1000)))),
+      history: (span) => spans[span],
       members: addresses,
       names: [...names],
     };
@@ -230,7 +233,7 @@ function stateOf({ members }: InspectedCluster): string {
   return JSON.stringify([heard, members.map(({ quorum, silent }) => [quorum?.ringId, silent])]);
 }
 
-/** In most rounds, nobody asks for the dashboard or the metrics. */
+/** In most rounds, nobody asks for the dashboard, the metrics or the history. */
 function onRequest(format: () => string): Body {
   let text: string | undefined;
   return {
@@ -238,16 +241,6 @@ function onRequest(format: () => string): Body {
       text ??= format();
       return text;
     },
-  };
-}
-
-/** Reads each span of the history at most once per round, and only on request. */
-function cached(read: (span: Span) => string): Served["history"] {
-  const bodies = new Map<Span, Body>();
-  return (span) => {
-    const body = bodies.get(span) ?? { text: read(span) };
-    bodies.set(span, body);
-    return body;
   };
 }
 

@@ -5,7 +5,8 @@ import { line } from "../../host/json.ts";
 import { tryTcp } from "../../host/network.ts";
 import { trustedFetch } from "../../host/tls.ts";
 import { unix } from "../../host/unix-text.ts";
-import { selfHosted } from "../../model/guests/boot-needs.ts";
+import { endpointOf } from "../../ip.ts";
+import { ownLoginServer } from "../../tailnet/cli/login.ts";
 import type { History } from "./history.ts";
 
 /** The title has a single line. */
@@ -129,15 +130,11 @@ export async function call(url: URL, request: BunFetchRequestInit): Promise<stri
  * self-hosted control server proves nothing, because it may be at this site or at the one that has failed.
  */
 export async function hasInternet(channels: readonly Channel[], loginServer = ""): Promise<boolean> {
-  const control = selfHosted(loginServer) === "" ? URL.parse(loginServer) : null;
+  const control = ownLoginServer(loginServer) ? null : URL.parse(loginServer);
   const servers = [...channels.flatMap(({ url }) => url ?? []), ...(control ? [control] : [])];
   if (servers.length === 0 || Object.keys(process.env).some((name) => /^https?_proxy$/i.test(name)))
     return true;
-  const answers = await Promise.all(
-    servers.map(({ hostname, port, protocol }) =>
-      tryTcp(hostname.replace(/^\[|\]$/g, ""), Number(port || (protocol === "http:" ? 80 : 443))),
-    ),
-  );
+  const answers = await Promise.all(servers.map((url) => tryTcp(...endpointOf(url))));
   return answers.some(({ kind }) => kind === "open" || kind === "refused");
 }
 

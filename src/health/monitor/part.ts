@@ -8,7 +8,7 @@ import { ALERT_AFTER, HEARTBEAT, MONITOR, NODE_MONITOR, WEBHOOKS } from "../../m
 import { linkAddress } from "../../pve/corosync/conf.ts";
 import { readNodeList } from "../../pve/corosync/files.ts";
 import { sameName } from "../../pve/types.ts";
-import { adoptionSteps, isWantedOn, optionsOf } from "./adopt.ts";
+import { adoptionSteps, isWantedOn, optionsOf, runsAsWanted } from "./adopt.ts";
 import {
   hasMonitorFiles,
   installMonitor,
@@ -50,13 +50,12 @@ export const monitorPart: Part = {
     const address = await addressOf(here, node);
     // The monitors reach each other only over the tailnet.
     if (!inTailnetRange(address) && !installed.isOn) return { steps: [] };
-    const options = optionsOf(settings, installed);
-    if (installed.isRunning && Bun.deepEquals(installed, { ...installed, ...options })) return { steps: [] };
+    if (runsAsWanted(settings, installed)) return { steps: [] };
     const hasHttps = installed.hasHttps || (await readDnsName(here)) !== undefined;
     const title = installed.isRunning
       ? "restart the monitor with the cluster's settings"
       : "start the monitor";
-    return { steps: [installMonitor({ ...options, node, address, hasHttps }, title)] };
+    return { steps: [installMonitor({ ...optionsOf(settings, installed), node, address, hasHttps }, title)] };
   },
   async preview({ settings }, before) {
     const hooks = before.peek(WEBHOOKS) ?? [];

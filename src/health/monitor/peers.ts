@@ -19,23 +19,23 @@ const LONGEST_ANSWER = 400_000;
 const report = z.object({
   /** The node's time when the newest answers were read, in ms since 1970. */
   clockMs: z.number(),
-  /** The node's time when the oldest frequently changing answer was read. Older monitors do not send it. */
-  oldestMs: z.number().optional(),
-  /** The node's time when it read the facts about guests. Older monitors do not send it. */
+  /** The node's time when the oldest frequently changing answer was read. */
+  oldestMs: z.number(),
+  /** The node's time when it read the facts about guests, unless that has failed. */
   seldomMs: z.number().optional(),
   answers: z.record(
     z.string().regex(/^[\w.-]{1,60}$/),
     z.object({ exitCode: z.number().int(), stdout: z.string().max(LONGEST_ANSWER) }),
   ),
-  late: z.array(z.string()).default([]),
+  late: z.array(z.string()),
   /** The findings for which an alert was sent, each with the node that sent it. */
-  told: z.record(z.string().max(400), line).default({}),
-  /** The findings whose end this node has reported. Older monitors send neither this nor the next field. */
-  resolved: z.array(z.string().max(400)).default([]),
+  told: z.record(z.string().max(400), line),
+  /** The findings whose end this node has reported. */
+  resolved: z.array(z.string().max(400)),
   /** For each node that an outage has affected, the seconds since that ended. */
-  affected: z.record(line, z.number()).default({}),
+  affected: z.record(line, z.number()),
   /** Whether the node sends the heartbeat. */
-  isBeating: z.boolean().default(false),
+  isBeating: z.boolean(),
 });
 
 /** What a node has read about itself, at different times. */
@@ -52,11 +52,7 @@ type Notified = SharedAlerts & { readonly isBeating: boolean };
 export type PeerReport = Report & Notified;
 
 /** Serializes this node's report. */
-export function reportText(
-  own: OwnAnswers,
-  notified: Partial<Notified>,
-  addresses: readonly string[],
-): string {
+export function reportText(own: OwnAnswers, notified: Notified, addresses: readonly string[]): string {
   const answers = Object.fromEntries(
     [...own.answers].flatMap(([name, answer]) => {
       const stdout = (PASSED_ON[name] ?? asItIs)(answer.stdout, addresses);
@@ -102,6 +98,10 @@ function membersOnly(text: string, addresses: readonly string[]): string {
   return JSON.stringify({ ...rest, Peer: Object.fromEntries(members) });
 }
 
+function request(url: string, withinMs: number, method = "GET"): Promise<Response> {
+  return fetch(`http://${url}`, { method, signal: AbortSignal.timeout(withinMs), redirect: "error" });
+}
+
 /** Fetches another node's report. Returns undefined if none arrives in time or its format is unknown. */
 export async function askMonitor(
   address: string,
@@ -110,10 +110,7 @@ export async function askMonitor(
 ): Promise<PeerReport | undefined> {
   const sentMs = clock.now();
   try {
-    const response = await fetch(`http://${address}:${port}/api/facts`, {
-      signal: AbortSignal.timeout(withinMs),
-      redirect: "error",
-    });
+    const response = await request(`${address}:${port}/api/facts`, withinMs);
     if (!response.ok) {
       await response.body?.cancel();
       return undefined;
@@ -121,7 +118,7 @@ export async function askMonitor(
     const gotMs = clock.now();
     const nowMs = Number(response.headers.get(CLOCK_HEADER) ?? Number.NaN);
     const skew = { aheadMs: nowMs - (sentMs + gotMs) / 2, accuracyMs: (gotMs - sentMs) / 2 };
-    return readReport(await boundedText(response, LARGEST_BYTES), nowMs, skew);
+    return readReport(await boundedText(response), nowMs, skew);
   } catch {
     return undefined;
   }
@@ -134,8 +131,7 @@ export async function askView(
   port = MONITOR_PORT,
 ): Promise<ClusterView | undefined> {
   try {
-    const signal = AbortSignal.timeout(withinMs);
-    const response = await fetch(`http://${address}:${port}/api/view`, { signal, redirect: "error" });
+    const response = await request(`${address}:${port}/api/view`, withinMs);
     return response.ok ? clusterView.safeParse(await response.json()).data : undefined;
   } catch {
     return undefined;
@@ -148,11 +144,7 @@ export type MonitorState = "on" | "starting" | "off" | "silent";
 /** Checks whether a node's monitor is running now. */
 export async function monitorState(address: string, port = MONITOR_PORT): Promise<MonitorState> {
   try {
-    const response = await fetch(`http://${address}:${port}/api/view`, {
-      method: "HEAD",
-      signal: AbortSignal.timeout(3_000),
-      redirect: "error",
-    });
+    const response = await request(`${address}:${port}/api/view`, 3_000, "HEAD");
     return response.status === 503 ? "starting" : response.ok ? "on" : "silent";
   } catch (error) {
     const isRefused = error instanceof Error && "code" in error && error.code === "ECONNREFUSED";
@@ -166,13 +158,13 @@ export const CLOCK_HEADER = "x-clock-ms";
 const LARGEST_BYTES = 2_000_000;
 
 /** Throws if the body is too long, because one faulty peer could otherwise exhaust the memory of every monitor. */
-async function boundedText(response: Response, most: number): Promise<string> {
+async function boundedText(response: Response): Promise<string> {
   const decoder = new TextDecoder();
   let text = "";
   let bytes = 0;
   for await (const chunk of response.body ?? []) {
     bytes += chunk.length;
-    if (bytes > most) throw new Error("the answer is too long");
+    if (bytes > LARGEST_BYTES) throw new Error("the answer is too long");
     text += decoder.decode(chunk, { stream: true });
   }
   return text;
@@ -184,18 +176,10 @@ export const STALE_MS = 150_000;
 export function readReport(text: string, nowMs: number, clock: Gathered["clock"]): PeerReport | undefined {
   const parsed = report.safeParse(parseJson(text));
   if (!parsed.success) return undefined;
-  const { clockMs, oldestMs = clockMs, answers, late, ...notified } = parsed.data;
+  const { answers, late, ...rest } = parsed.data;
   // A report without the time is from another version, and is rejected here too.
-  if (!(Math.abs(nowMs - clockMs) <= STALE_MS)) return undefined;
-  return {
-    answers: new Map(Object.entries(answers)),
-    late: new Set(late),
-    clockMs,
-    oldestMs,
-    nowMs,
-    clock,
-    ...notified,
-  };
+  if (!(Math.abs(nowMs - rest.clockMs) <= STALE_MS)) return undefined;
+  return { ...rest, answers: new Map(Object.entries(answers)), late: new Set(late), nowMs, clock };
 }
 
 /** Renames the ping results from the reader's addresses to the node IDs that the checks use. */

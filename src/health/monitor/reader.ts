@@ -193,6 +193,6 @@ export function watchReader(folder: string): (ms: number) => Promise<void> {
 export interface OwnAnswers extends Omit<Gathered, "clock"> {
   /** When the oldest of the frequently changing answers was read, by the same clock. */
   readonly oldestMs: number;
-  /** When the facts about guests were read. An older reader does not read them. */
+  /** When the facts about guests were read, unless that has failed. */
   readonly seldomMs?: number | undefined;
 }

@@ -9,7 +9,7 @@ import { linksWithStats, parseCmap } from "../../pve/corosync/cmap.ts";
 import { type ConfNode, linkAddress, parseCorosyncConf } from "../../pve/corosync/conf.ts";
 import { sameName } from "../../pve/types.ts";
 import { formatPlannedAbsence } from "../checks/votes.ts";
-import { type Finding, type FindingReport, reportOf, sentenceOf } from "../finding.ts";
+import { type Finding, reportOf, sentenceOf } from "../finding.ts";
 import { testsByNode } from "../test-failovers.ts";
 import { replicasOf } from "./guests.ts";
 import type { Report } from "./peers.ts";
@@ -157,9 +157,7 @@ export function viewOf(
     })),
     links,
     ring: { order: ring.map(({ name }) => name), writeSeconds },
-    findings: findings
-      .map((finding): FindingReport => reportOf(finding))
-      .map((finding) => ({ ...finding, members: [...finding.members] })),
+    findings: findings.map((finding) => ({ ...reportOf(finding), members: [...finding.members] })),
     ...replicasOf(answers),
     rehearsals: testsByNode(facts),
     firstCopies: facts.members.flatMap(({ name: node, initialSyncs = [] }) =>

@@ -9,9 +9,9 @@ import { ALERT_AFTER, HEARTBEAT, MONITOR, NODE_MONITOR, WEBHOOKS } from "../../m
 import { forNode, readSettings, type SettingChange, type Settings } from "../../model/settings/settings.ts";
 import { readNodeList } from "../../pve/corosync/files.ts";
 import { readMembers } from "../../pve/membership.ts";
-import { adoptedDelay, collectionSteps, formatDelay, isWantedOn, optionsOf } from "./adopt.ts";
+import { adoptedDelay, collectionSteps, formatDelay, isWantedOn, optionsOf, runsAsWanted } from "./adopt.ts";
 import { type Dashboard, switchOff, switchOn } from "./install.ts";
-import { type AlertOptions, type InstalledMonitor, readInstalled } from "./installed.ts";
+import { type AlertOptions, readInstalled } from "./installed.ts";
 import { monitorFilesPart, monitorPart } from "./part.ts";
 import { removalLines, serverOf } from "./webhooks.ts";
 
@@ -48,10 +48,11 @@ export async function planMonitorOn(
     ...urlChanges(given),
   ];
   const settings = before.with(changes);
-  const options = optionsOf(settings, installed);
-  const start = switchOn({ ...options, node, address, hasHttps: dnsName !== undefined });
+  const startWith = (wanted: Settings) =>
+    switchOn({ ...optionsOf(wanted, installed), node, address, hasHttps: dnsName !== undefined });
+  const start = startWith(settings);
   const isRunning = await start.check?.(here);
-  const tested = given.webhooks ?? (installed.isOn ? [] : options.webhooks);
+  const tested = given.webhooks ?? (installed.isOn ? [] : optionsOf(settings, installed).webhooks);
   if (scope !== "cluster") {
     const warnings = scope === "no quorum" && differs(before, changes) ? [ONLY_HERE] : [];
     return { steps: isRunning ? [] : [start], losses: lossesOf(given, [installed]), warnings, tested };
@@ -60,28 +61,19 @@ export async function planMonitorOn(
   const others = await Promise.all(
     [...reached].map(async ([name, host]) => ({ name, ...(await readInstalled(host)) })),
   );
-  const matches = (one: InstalledMonitor) =>
-    one.isRunning && Bun.deepEquals(one, { ...one, ...optionsOf(settings, one) });
   const collection = collectionSteps(settings, [installed, ...others.filter(({ isOn }) => isOn)]);
   const isDone =
     isRunning &&
     !differs(before, changes) &&
     collection.length === 0 &&
-    others.every((one) => !isWantedOn(settings, one.name) || matches(one));
+    others.every((one) => !isWantedOn(settings, one.name) || runsAsWanted(settings, one));
   const stored = { webhooks: before.peek(WEBHOOKS) ?? [], heartbeat: before.peek(HEARTBEAT) ?? [] };
   const excepted = [...reached.keys(), ...unreached].filter((name) => !isWantedOn(settings, name));
-  // The settings are read again, because they may have gained the URLs of other nodes.
-  const current = async () =>
-    switchOn({
-      ...optionsOf(await readSettings(here), installed),
-      node,
-      address,
-      hasHttps: dnsName !== undefined,
-    });
   const verify: Step = {
     ...start,
     check: async () => false,
-    do: async (...args) => (await current()).do(...args),
+    // The settings are read again, because they may have gained the URLs of other nodes.
+    do: async (...args) => startWith(await readSettings(here)).do(...args),
   };
   return {
     steps: isDone

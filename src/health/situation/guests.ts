@@ -4,7 +4,7 @@ import { counted, longTime } from "../../format.ts";
 import type { GuestConfigs } from "../../model/guests/guest-configs.ts";
 import { failbackNodeOf } from "../../model/guests/left-out.ts";
 import { failoversOf, type InspectedCluster } from "../../model/inspection/inspected.ts";
-import { formatAdjustments, verdictOf } from "../../model/placement/assessment.ts";
+import { dataTimeOf, formatAdjustments, verdictOf } from "../../model/placement/assessment.ts";
 import { type FailoverRecord, isDisplaced } from "../../model/records/failovers.ts";
 import { isScheduledVmid } from "../../model/test-failovers.ts";
 import { isClone } from "../../model/versions/clone-config.ts";
@@ -127,8 +127,7 @@ function prospectOf({ guest, assessment }: GuestProtection, known: KnownGuests, 
       return { ...nowhere, state: "unknown", text: "unknown", remark: doubts.join("; ") };
     return { ...nowhere, state: "unprotected", text: "NOT PROTECTED", remark: "" };
   }
-  const pointMs =
-    source.kind === "replica" ? source.syncedMs : source.kind === "backup" ? source.backup.timeMs : undefined;
+  const pointMs = dataTimeOf(source);
   const current = guest.disks.length > 0 ? "shared storage" : "";
   const data = {
     recoveryPoint: pointMs === undefined ? null : Math.floor(pointMs / 1000),

@@ -11,7 +11,7 @@ import { type GuestConfig, isSet, networkCardsOf } from "../../pve/guests/config
 import { type GuestSetup, isMeantToRun } from "../../pve/guests/guest.ts";
 import type { RecordedNeed } from "../records/no-quorum.ts";
 import type { Settings } from "../settings/settings.ts";
-import { siteOf } from "../sites/sites.ts";
+import { isSameSite, siteOf } from "../sites/sites.ts";
 import { rolesOf } from "../underlay.ts";
 
 /** What a node needs to join the tailnet after a boot. */
@@ -89,7 +89,7 @@ function mayRemain(need: RecordedNeed, needs: BootNeeds, known: KnownGuests): bo
   // With the guest network, a node answers for the address of a guest that is at another site.
   const isItsAddress = (address: string) => need.reason.includes(` ${address} `);
   const isStillUsed = resolvers.every(isItsAddress) || controlAddresses.some(isItsAddress);
-  if (isStillUsed && !mayShareSite(known.settings, node, home)) return true;
+  if (isStillUsed && isSameSite(known.settings, node, home) === false) return true;
   const areUnknown = (addresses: readonly string[]) =>
     addresses.length === 0 || addresses.some((one) => !neighbours.has(one) && isOnLink(one, needs) !== false);
   return (
@@ -144,11 +144,6 @@ export function isNamedLikeService({ name = "" }: Pick<GuestConfig, "name">): bo
   return [ROUTER, HEADSCALE, DNS_SERVER].some((pattern) => pattern.test(name));
 }
 
-/** Whether the two nodes are not known to be at different sites. */
-export function mayShareSite(settings: Settings, one: string, other: string): boolean {
-  return new Set([one, other].flatMap((node) => siteOf(settings, node) ?? [])).size < 2;
-}
-
 /** A guest that has to start without quorum. */
 export interface NeededGuest {
   readonly guest: GuestSetup;
@@ -166,17 +161,14 @@ export function neededAmong(
 ): NeededGuest[] {
   return guests.flatMap((guest) => {
     const { id, home } = guest;
-    const users = needs.filter((need) => need.guest === id && mayShareSite(settings, home, need.node));
+    const users = needs.filter(
+      (need) => need.guest === id && isSameSite(settings, home, need.node) !== false,
+    );
     const routes = [...new Set(users.flatMap(({ node, isRouter }) => (isRouter ? node : [])))];
     const own = users.find(({ node }) => node === home);
     if (!own && routes.length === 0) return [];
     return [{ guest, routes, reason: own?.reason ?? `guest ${id} is the gateway of ${routes.join(", ")}` }];
   });
-}
-
-/** Returns the URL of a self-hosted control server, and "" for Tailscale's own. */
-export function selfHosted(loginServer: string): string {
-  return URL.parse(loginServer)?.hostname.endsWith(".tailscale.com") ? "" : loginServer;
 }
 
 /** Reads the output of `getent ahosts`. */

@@ -11,15 +11,10 @@ import { parseSections } from "../../pve/files/section-file.ts";
 import { configFolders, setupOf } from "../../pve/guests/guest.ts";
 import { parseGuestProcesses } from "../../pve/guests/processes.ts";
 import { requestedState } from "../../pve/ha/resources.ts";
+import { ownLoginServer } from "../../tailnet/cli/login.ts";
 import { NEEDED_STATE, type RecordedNeed, START_UNIT } from "../records/no-quorum.ts";
 import type { Settings } from "../settings/settings.ts";
-import {
-  type BootNeeds,
-  type KnownGuests,
-  neededGuests,
-  parseControlAddresses,
-  selfHosted,
-} from "./boot-needs.ts";
+import { type BootNeeds, type KnownGuests, neededGuests, parseControlAddresses } from "./boot-needs.ts";
 
 /** Its `guests` are the node's own, with only the lines that decide whether they are needed and covered. */
 export interface ProbedNeeds extends BootNeeds, Omit<KnownGuests, "settings"> {
@@ -60,7 +55,7 @@ export function parseBootNeeds(
     gateways: parseGateways(stdout("routes")),
     resolvers: parseResolvers(stdout("resolver")),
     neighbours: parseNeighbours(stdout("neighbours")),
-    isSelfHosted: loginServer === undefined ? undefined : selfHosted(loginServer) !== "",
+    isSelfHosted: loginServer === undefined ? undefined : ownLoginServer(loginServer) !== undefined,
     controlAddresses: parseControlAddresses(stdout("controlAddresses")),
     running: parseGuestProcesses(stdout("guestProcesses")).map(({ id }) => id),
     guests,

@@ -13,11 +13,11 @@ import { listRunning } from "../../pve/membership.ts";
 import { NEEDED_STATE, type RecordedNeed } from "../records/no-quorum.ts";
 import { SETTINGS_STATE } from "../records/settings.ts";
 import { parseSettings } from "../settings/settings.ts";
+import { isSameSite } from "../sites/sites.ts";
 import {
   type BootNeeds,
   isOnLink,
   type KnownGuests,
-  mayShareSite,
   neededGuests,
   parseControlAddresses,
 } from "./boot-needs.ts";
@@ -49,7 +49,7 @@ async function readKnownGuests(host: Reader, node: string): Promise<KnownGuests>
   const recorded = usableState(NEEDED_STATE, record)?.neededGuests ?? [];
   const isRecorded = (id: string) => recorded.some((need) => need.guest === id && need.node === node);
   const homes = [...(parseGuestNumbers(list) ?? [])].flatMap(([id, home]) =>
-    mayShareSite(settings, node, home) || isRecorded(id) ? home : [],
+    isSameSite(settings, node, home) !== false || isRecorded(id) ? home : [],
   );
   const guests = [...new Set([node, ...homes])].map(async (home) =>
     (await readConfigFiles(host, home))

@@ -3,7 +3,7 @@ import type { UserError } from "../../errors.ts";
 import type { Reader } from "../../host/host.ts";
 import { rememberLast } from "../../host/remember-last.ts";
 import { isClusterWide, type StateFile, stateError, usableState } from "../../host/state-file.ts";
-import { migrationState, splitMigrationRecords } from "../records/migration.ts";
+import { type MigrationRecord, migrationState, splitMigrationRecords } from "../records/migration.ts";
 import { STATE_FILES } from "../registry/registry.ts";
 import { probesFor } from "./node-probes.ts";
 
@@ -48,17 +48,11 @@ function unreadable(file: StateFile<unknown>, text: string | undefined, node?: s
 }
 
 /** A migration after which the guest has not been seen running. */
-export interface UnfinishedMigration {
+export interface UnfinishedMigration extends Pick<MigrationRecord, "to" | "way" | "notStarted" | "haState"> {
   readonly guest: string;
   /** The node that has the guest now. */
   readonly node: string;
-  readonly target: string;
   readonly ageMs: number;
-  /** It was a failover or an upgrade that left the guest off, for this reason. */
-  readonly notStarted?: string | undefined;
-  readonly haState?: string | undefined;
-  /** The record does not ask for the guest to be started. */
-  readonly needsNoStart?: true;
 }
 
 /** Parses the output of PRINT_MIGRATION_RECORDS. Records of guests that no longer exist are ignored. */
@@ -70,21 +64,8 @@ export function migrationsIn(
   const texts = [...splitMigrationRecords(output)];
   return {
     unfinished: texts.flatMap(([guest, text]) => {
-      const [file, node] = [migrationState(guest), homes.get(guest)];
-      const record = usableState(file, text);
-      return record && node
-        ? [
-            {
-              guest,
-              node,
-              target: record.to,
-              ageMs: nowMs - record.startedMs,
-              notStarted: record.notStarted,
-              haState: record.haState,
-              ...(record.way === "off" && { needsNoStart: true }),
-            },
-          ]
-        : [];
+      const [record, node] = [usableState(migrationState(guest), text), homes.get(guest)];
+      return record && node ? { ...record, guest, node, ageMs: nowMs - record.startedMs } : [];
     }),
     unreadable: texts.flatMap(([guest, text]) => unreadable(migrationState(guest), text)),
   };

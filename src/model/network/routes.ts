@@ -1,8 +1,7 @@
 /** Checks that the tailnet routes each guest's address to its node (docs/facts/guest-network.md#policy-and-routes). */
 
-import { adminPage } from "../../tailnet/cli/login.ts";
+import { adminPage, ownLoginServer } from "../../tailnet/cli/login.ts";
 import type { TailnetNode } from "../../tailnet/cli/tailnet.ts";
-import { selfHosted } from "../guests/boot-needs.ts";
 import type { Context, GuestCard, NetworkProblem } from "./context.ts";
 
 /** A control server needs about 20 s to move a route away from a failed node. */
@@ -101,5 +100,5 @@ function editSteps(
   const id = /^\d+$/.test(device?.id ?? "") ? device?.id : "ID";
   const headscale = `on the Headscale server, look up the approved routes of ${device?.name ?? name} with headscale nodes list-routes. ${wanted === "on" ? "Add" : "Leave out"} ${address}/32, keep all others, and run: headscale nodes approve-routes --routes "ROUTE,..." --identifier ${id}`;
   if (loginServer === undefined) return `${hosted}; or ${headscale}`;
-  return selfHosted(loginServer) === "" ? hosted : headscale;
+  return ownLoginServer(loginServer) ? headscale : hosted;
 }

@@ -10,7 +10,7 @@ import { isThin } from "../../storage/volume-names.ts";
 import { hasListedReplicas, hasPoolFor } from "../disks/probed.ts";
 import type { ClusterFacts } from "../guests/cluster-facts.ts";
 import { backingOf, servingGuests } from "../storages/locate.ts";
-import { type Assessment, type AssessOptions, isRisky } from "./assessment.ts";
+import { type Assessment, type AssessOptions, dataTimeOf, isRisky, withoutData } from "./assessment.ts";
 import { Context } from "./checks/context.ts";
 import { checkCpuCount, checkDefaultArch, checkKvm, checkMachine, checkMemory } from "./checks/cpu.ts";
 import { checkBootDevice } from "./checks/devices.ts";
@@ -29,17 +29,9 @@ export function assessGuest(
 ): Assessment {
   const context = new Context(cluster, guest, node, options);
   const source = checkVolumes(context);
+  const { obstacles } = context;
   // Without its data, nothing else about the guest matters on this node.
-  if (source.kind === "none")
-    return {
-      node: node.name,
-      source,
-      obstacles: context.obstacles,
-      adjustments: [],
-      cards: [],
-      unknowns: [...context.unknowns],
-      remarks: [],
-    };
+  if (source.kind === "none") return withoutData(node.name, obstacles, [...context.unknowns]);
   if (guest.tool === "qm")
     for (const check of [checkDefaultArch, checkCpuCount, checkMachine]) check(context);
   for (const [key, value] of context.settings) {
@@ -56,7 +48,7 @@ export function assessGuest(
   return {
     node: node.name,
     source,
-    obstacles: context.obstacles,
+    obstacles,
     adjustments: [...context.adjustments.values()],
     cards: context.cards,
     unknowns: [...context.unknowns],
@@ -160,9 +152,8 @@ function withChoiceOfHa(
   return ranked.map((one) => (able.includes(one) ? { ...one, obstacles: [obstacle] } : one));
 }
 
-/** The time of the data from which the guest starts, or 0 if it is current or there is none. */
 function dataTime({ source }: Assessment): number {
-  return source.kind === "replica" ? source.syncedMs : source.kind === "backup" ? source.backup.timeMs : 0;
+  return dataTimeOf(source) ?? 0;
 }
 
 export interface Placed extends Assessment {

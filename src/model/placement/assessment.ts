@@ -15,6 +15,15 @@ export type Source =
   | { readonly kind: "backup"; readonly backup: Backup }
   | { readonly kind: "none" };
 
+/** The time of the data from which the guest starts. It is undefined if that is current, or if there is none. */
+export function dataTimeOf(source: Source): number | undefined {
+  return source.kind === "replica"
+    ? source.syncedMs
+    : source.kind === "backup"
+      ? source.backup.timeMs
+      : undefined;
+}
+
 /** A reason why the guest cannot start on the node. */
 export interface Obstacle {
   /** The configuration key, "ha" or "space". */
@@ -67,6 +76,15 @@ export interface Assessment {
   readonly remarks: readonly string[];
   /** In a prediction: it is a router that a failover leaves out unless the user names it. */
   readonly onlyByName?: true;
+}
+
+/** The assessment of a node on which the guest has no data to start from. */
+export function withoutData(
+  node: string,
+  obstacles: readonly Obstacle[],
+  unknowns: string[] = [],
+): Assessment {
+  return { node, source: { kind: "none" }, obstacles, adjustments: [], cards: [], unknowns, remarks: [] };
 }
 
 export interface AssessOptions {

@@ -7,6 +7,7 @@ import { isAvailableOn, listVolumes, storageOf } from "../../pve/guests/storage.
 import { type ClusterFacts, readClusterFacts } from "../guests/cluster-facts.ts";
 import { assessOnNodes } from "./assess.ts";
 import type { Assessment } from "./assessment.ts";
+import { dataTimeOf } from "./assessment.ts";
 import { absentVolumes, replicaNodes } from "./checks/volumes.ts";
 import { type NodeFacts, parseNodeFacts, readNodeFacts } from "./node-facts.ts";
 
@@ -68,7 +69,7 @@ function decide(cluster: ClusterFacts, guest: GuestSetup, nodes: readonly NodeFa
   const known = { id, kind: tool === "qm" ? "qemu-server" : "lxc", name } as const;
   const absent = new Map(nodes.map((node) => [node.name, absentVolumes(cluster, guest, node)]));
   const count = ({ node }: Assessment) => absent.get(node)?.length ?? 0;
-  const syncedMs = ({ source }: Assessment) => (source.kind === "replica" ? source.syncedMs : 0);
+  const syncedMs = ({ source }: Assessment) => dataTimeOf(source) ?? 0;
   const assessments = assessOnNodes(cluster, guest, nodes, { overcommit: true });
   const [best] = assessments
     .filter(({ source }) => source.kind !== "none")

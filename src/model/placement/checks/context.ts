@@ -1,4 +1,4 @@
-import { unix } from "../../../host/unix-text.ts";
+import { quote } from "../../../host/ssh.ts";
 import { nextSettings, type Settings } from "../../../pve/guests/config.ts";
 import type { GuestSetup } from "../../../pve/guests/guest.ts";
 import type { ClusterFacts } from "../../guests/cluster-facts.ts";
@@ -58,10 +58,7 @@ export class Context {
   /** The advice to run `qm set` or `pct set` with these arguments. */
   set(...args: string[]): string {
     const { home, tool, id } = this.guest;
-    const quoted = args.map((arg) =>
-      unix(/^[\w,=:/.+-]+$/).test(arg) ? arg : `'${arg.replaceAll("'", "'\\''")}'`,
-    );
-    return `on ${home}: ${tool} set ${id} ${quoted.join(" ")}`;
+    return `on ${home}: ${tool} set ${id} ${args.map(quote).join(" ")}`;
   }
 
   /** The guest does not start. */

@@ -43,11 +43,13 @@ import {
   whyStorageIsSilent,
 } from "./storages.ts";
 
+export function jobsOfGuest({ jobs }: Pick<ClusterFacts, "jobs">, { id, home }: GuestSetup) {
+  return jobsOf({ jobs, homes: new Map([[id, home]]) }, id);
+}
+
 /** The nodes on which a job keeps a replica of the guest. A job that is being removed keeps none. */
-export function replicaNodes({ jobs }: Pick<ClusterFacts, "jobs">, { id, home }: GuestSetup): string[] {
-  return jobsOf({ jobs, homes: new Map([[id, home]]) }, id).flatMap((job) =>
-    job.isBeingRemoved ? [] : job.target,
-  );
+export function replicaNodes(cluster: Pick<ClusterFacts, "jobs">, guest: GuestSetup): string[] {
+  return jobsOfGuest(cluster, guest).flatMap((job) => (job.isBeingRemoved ? [] : job.target));
 }
 
 /** Why a node does not have a volume. */
@@ -269,9 +271,7 @@ function locateReplica(context: Context, { slot, volid }: GuestVolume, dataset: 
         why: `${volid} belongs to guest ${owner}, so the job of guest ${guest.id} does not replicate it`,
         fix: `give it a disk of its own, or replicate guest ${owner} to ${name}`,
       };
-    const job = jobsOf({ jobs: cluster.jobs, homes: new Map([[guest.id, guest.home]]) }, guest.id).find(
-      ({ target }) => target === name,
-    );
+    const job = jobsOfGuest(cluster, guest).find(({ target }) => target === name);
     // `replicate` enables a job only if that overwrites no unreplicated changes.
     const fix =
       job?.isEnabled && job.kind === "zfs"

@@ -62,7 +62,7 @@ test.each([
   const pve1 = {
     guestProcesses: parseGuestProcesses(processes),
     owners: new Map([["100", "pve1"]]),
-    unfinishedMigrations: [{ guest: "100", node: "pve1", target: "pve2", ageMs: 0 }],
+    unfinishedMigrations: [{ guest: "100", node: "pve1", to: "pve2", way: "live" as const, ageMs: 0 }],
     upgrade: { node: "pve1", moving: [], mayCostQuorum: false, reboot: { bootId: "", running: ["100"] } },
   };
   const found = diagnose(clusterOf({ pve1 }));
