@@ -10,7 +10,7 @@ import type { InspectedCluster } from "../model/inspection/inspected.ts";
 import { inspectedSites } from "../model/inspection/sites.ts";
 import { votesOf } from "../model/inspection/votes.ts";
 import { NODE_PROBES, parseNodeFacts } from "../model/placement/node-facts.ts";
-import { readBackups } from "../pve/guests/backups.ts";
+import { readBackups } from "../model/versions/backups.ts";
 import { assessProtection } from "./guest-protection.ts";
 import { type GuestFacts, type SitesReport, sitesReport } from "./site-loss.ts";
 import type { KnownGuests } from "./situation/guests.ts";

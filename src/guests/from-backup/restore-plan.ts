@@ -9,14 +9,9 @@ import type { CardReach } from "../../model/guests/reach.ts";
 import type { Left, Placed } from "../../model/placement/assess.ts";
 import type { Adjustment } from "../../model/placement/assessment.ts";
 import { RESTORES_STATE, type RestoreTiming } from "../../model/records/restores.ts";
+import { type BackupOptions, readBackups } from "../../model/versions/backups.ts";
 import { savedDisks, type TargetOptions, tooLittleSpace } from "../../pve/guests/backup-target.ts";
-import {
-  type Backup,
-  type BackupOptions,
-  backedUpDisks,
-  type NodeBackups,
-  readBackups,
-} from "../../pve/guests/backups.ts";
+import { type Backup, backedUpDisks, type NodeBackups } from "../../pve/guests/backups.ts";
 import { disksOf, isCloudInit, type Settings, snapshotNames, volumesOf } from "../../pve/guests/config.ts";
 import type { GuestSetup } from "../../pve/guests/guest.ts";
 import { listVolumes } from "../../pve/guests/storage.ts";

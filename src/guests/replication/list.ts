@@ -28,7 +28,7 @@ import { failoverTarget } from "../../model/sites/arguments.ts";
 import type { Absent } from "../../model/sites/layout.ts";
 import type { Sites } from "../../model/sites/sites.ts";
 import { withNewServers } from "../../model/storages/observe.ts";
-import { readBackups } from "../../pve/guests/backups.ts";
+import { readBackups } from "../../model/versions/backups.ts";
 import { isReplicated, volumesOf } from "../../pve/guests/config.ts";
 import { type GuestSetup, readSetups } from "../../pve/guests/guest.ts";
 import { isShared } from "../../pve/guests/storage.ts";

@@ -1,43 +1,139 @@
-/** The archives on backup storages as restore points. */
+/** The archives on backup storages as versions. `tailmox restore` offers all of them, and a failover takes the newest. */
 
 import { reasonOf } from "../../errors.ts";
-import { timeStamp } from "../../format.ts";
-import { listBackups } from "../../pve/guests/backups.ts";
+import { lastLines, timeStamp } from "../../format.ts";
+import type { Reader } from "../../host/host.ts";
+import { mapPerNode } from "../../host/limit.ts";
+import type { Section } from "../../pve/files/section-file.ts";
+import type { TargetOptions } from "../../pve/guests/backup-target.ts";
+import { chooseTarget, readSpace } from "../../pve/guests/backup-target.ts";
+import type { Backup, NodeBackups } from "../../pve/guests/backups.ts";
+import { extractConfig, listBackups } from "../../pve/guests/backups.ts";
+import type { GuestConfig } from "../../pve/guests/config.ts";
+import { parseGuestConfig } from "../../pve/guests/config.ts";
+import type { GuestSetup } from "../../pve/guests/guest.ts";
+import { isSameGuest } from "../../pve/guests/identity.ts";
 import { isShared } from "../../pve/guests/storage.ts";
 import type { Cluster } from "../cluster.ts";
 import type { BackupVersion, Versions } from "./version.ts";
 
+type Guest = Pick<GuestSetup, "id" | "tool" | "name" | "settings">;
+type Listing = Awaited<ReturnType<typeof listBackups>> & { readonly node: string };
+
+/** Newest first, including those that have failed their verification. A file that several nodes see is one version. */
+function versionsIn(listings: readonly Listing[], guests: readonly Guest[]): BackupVersion[] {
+  const all = listings.flatMap(({ node, listed }) => listed.map((archive) => ({ node, archive })));
+  const byFile = Map.groupBy(
+    all,
+    ({ node, archive }) => `${isShared(archive.storage) ? "" : node} ${archive.volid}`,
+  );
+  const tools = new Map(guests.map(({ id, tool }) => [id, tool]));
+  const versions = [...byFile.values()].flatMap((same): BackupVersion[] => {
+    const archive = same[0]?.archive;
+    if (!archive?.vmid || !archive.tool) return [];
+    const { vmid: guest, tool, timeMs, bytes, storage } = archive;
+    const nodes = same.map(({ node }) => node);
+    const on = [isShared(storage) ? storage.id : `${storage.id}@${nodes[0]}`];
+    const name = `backup-${timeStamp(timeMs)}`;
+    const backup = { ...archive, nodes };
+    const isOfDeleted = tools.get(guest) !== tool;
+    return [{ guest, name, kind: "backup", timeMs, on, bytes, tool, isOfDeleted, backup }];
+  });
+  return versions.sort((a, b) => b.timeMs - a.timeMs);
+}
+
 /** `unreadable` says why each storage that no node could list is missing. */
 export async function readBackupVersions(cluster: Cluster, { nodes, guests, config }: Versions) {
-  const answers = await Promise.all(
+  const listings = await Promise.all(
     [...nodes.keys()].map(async (node) => {
       const unanswered = (error: unknown) => ({ listed: [], unreadable: new Map([[node, reasonOf(error)]]) });
       const list = async () => listBackups(await cluster.node(node), config.storages);
       return { node, ...(await list().catch(unanswered)) };
     }),
   );
-  const all = answers.flatMap(({ node, listed }) => listed.map((archive) => ({ node, archive })));
-  const unreadable = answers
+  const unreadable = listings
     .flatMap((one) => [...one.unreadable])
-    .filter(([id]) => !all.some(({ archive }) => archive.storage.id === id));
-  const byFile = Map.groupBy(
-    all,
-    ({ node, archive }) => `${isShared(archive.storage) ? "" : node} ${archive.volid}`,
-  );
-  const points = [...byFile.values()].flatMap((same): BackupVersion[] => {
-    const archive = same[0]?.archive;
-    if (!archive?.vmid || !archive.tool || archive.isCorrupt) return [];
-    const { vmid: guest, tool, timeMs, bytes, storage } = archive;
-    const nodes = same.map(({ node }) => node);
-    const on = [isShared(storage) ? storage.id : `${storage.id}@${nodes[0]}`];
-    const name = `backup-${timeStamp(timeMs)}`;
-    const backup = { ...archive, nodes };
-    const isOfDeleted = guests.get(guest)?.tool !== tool;
-    return [{ guest, name, kind: "backup", timeMs, on, bytes, tool, isOfDeleted, backup }];
-  });
+    .filter(([id]) => !listings.some(({ listed }) => listed.some(({ storage }) => storage.id === id)));
+  const points = versionsIn(listings, [...guests.values()]).filter(({ backup }) => !backup.isCorrupt);
   const byName = Map.groupBy(points, ({ guest, name }) => `${guest} ${name}`);
   const backups = [...byName.values()].flatMap((same) =>
     same.map((one, index) => (index === 0 ? one : { ...one, name: `${one.name}-${index + 1}` })),
   );
   return { backups, unreadable };
+}
+
+export interface BackupOptions extends TargetOptions {
+  /** For an outage that is only supposed, and that may take the storage of the newest backup along. */
+  readonly onEveryStorage?: boolean;
+}
+
+/** Reading a backup's configuration starts a large Perl program, so only this many are tried for a guest. */
+const MOST_TRIED = 3;
+
+/**
+ * Chooses the backups from which each node would start `guests`, and never throws. It runs pvesh for each backup storage of
+ * each node, for each guest that has a backup, and for the free space of each node that has one, so pass only the guests
+ * that need it.
+ */
+export async function readBackups(
+  nodes: readonly Reader[],
+  storages: readonly Section[],
+  guests: readonly Guest[],
+  options: BackupOptions = {},
+): Promise<Map<string, NodeBackups>> {
+  const listings = await Promise.all(
+    nodes.map(async (host) => ({
+      host,
+      node: host.name,
+      ...(await listBackups(host, guests.length > 0 ? storages : [])),
+    })),
+  );
+  const byGuest = Map.groupBy(
+    versionsIn(listings, guests).filter(({ isOfDeleted }) => !isOfDeleted),
+    ({ guest }) => guest,
+  );
+  const configs = new Map<BackupVersion["backup"], Promise<GuestConfig | string>>();
+  const chosen = listings.map(async ({ host, node, unreadable }): Promise<[string, NodeBackups]> => {
+    const newest = new Map<string, Backup>();
+    const older = new Map<string, Backup[]>();
+    const skipped = new Map<string, string>();
+    let spaces: ReturnType<typeof readSpace> | undefined;
+    const firstUsable = async (guest: Guest, own: readonly BackupVersion[]): Promise<Backup[]> => {
+      for (const { backup } of own.slice(0, MOST_TRIED)) {
+        const { volid, storage, timeMs, bytes, isPbs, isCorrupt } = backup;
+        if (!isCorrupt && !configs.has(backup)) configs.set(backup, readConfig(host, volid));
+        const config = (await configs.get(backup)) ?? "failed its verification";
+        if (typeof config !== "string" && isSameGuest(guest, config)) {
+          spaces ??= readSpace(host);
+          const target = chooseTarget(guest, { bytes, config }, node, await spaces, options);
+          return [{ volid, storage, timeMs, bytes, isPbs, config, target }];
+        }
+        const why = typeof config === "string" ? config : "belongs to another guest that had the same VMID";
+        if (!skipped.has(guest.id)) skipped.set(guest.id, `the backup ${volid} ${why}`);
+      }
+      return [];
+    };
+    await mapPerNode(guests, async (guest) => {
+      const own = byGuest.get(guest.id)?.filter(({ backup }) => backup.nodes.includes(node)) ?? [];
+      const usable: Backup[] = [];
+      for (const group of Map.groupBy(
+        own,
+        ({ backup }) => options.onEveryStorage && backup.storage.id,
+      ).values())
+        usable.push(...(await firstUsable(guest, group)));
+      const [first, ...rest] = usable.sort((a, b) => b.timeMs - a.timeMs);
+      if (first) newest.set(guest.id, first);
+      older.set(guest.id, rest);
+    });
+    return [node, { newest, older, skipped, unreadable }];
+  });
+  return new Map(await Promise.all(chosen));
+}
+
+/** Returns the reason if the configuration cannot be read, for example without the encryption key. */
+function readConfig(node: Reader, volid: string): Promise<GuestConfig | string> {
+  return extractConfig(node, volid).then(
+    parseGuestConfig,
+    (error: unknown) => `could not be read: ${lastLines(reasonOf(error))}`,
+  );
 }

@@ -26,6 +26,7 @@ import {
 import { type NodeFacts, readNodeFacts } from "../../../model/placement/node-facts.ts";
 import type { Outage } from "../../../model/placement/storage-fate.ts";
 import type { SettingChange } from "../../../model/records/adjustments.ts";
+import type { BackupOptions } from "../../../model/versions/backups.ts";
 import {
   adjustSections,
   type Corrections,
@@ -37,7 +38,7 @@ import {
   readReplicas,
 } from "../../../model/versions/outdated.ts";
 import type { DiskVersion } from "../../../model/versions/version.ts";
-import type { BackupOptions, NodeBackups } from "../../../pve/guests/backups.ts";
+import type { NodeBackups } from "../../../pve/guests/backups.ts";
 import { nextSettings, snapshotNames, volumesOf } from "../../../pve/guests/config.ts";
 import { byBootOrder, type GuestSetup } from "../../../pve/guests/guest.ts";
 import type { ClusterTask } from "../../../pve/guests/guests.ts";

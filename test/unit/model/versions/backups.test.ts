@@ -1,7 +1,8 @@
 import { describe, expect, test } from "bun:test";
 import type { Reader } from "../../../../src/host/host.ts";
+import { readBackups } from "../../../../src/model/versions/backups.ts";
 import { parseSections } from "../../../../src/pve/files/section-file.ts";
-import { backedUpDisks, readBackups } from "../../../../src/pve/guests/backups.ts";
+import { backedUpDisks } from "../../../../src/pve/guests/backups.ts";
 import { setupOf } from "../../../../src/pve/guests/guest.ts";
 
 const STORAGES = parseSections(`dir: local
