@@ -242,7 +242,7 @@ async function act(cluster: Cluster, surveys: readonly Surveyed[]): Promise<bool
     nodes: starting.map(({ fromNode }) => fromNode),
     down: starting.flatMap(({ fromNode, isBack }) => (isBack ? [] : fromNode)),
   };
-  await attempt(cluster, starting[0], outage, starting.flatMap(startsOf));
+  await tryStarts(cluster, starting[0], outage, starting.flatMap(startsOf));
   const records = await Promise.all(outage.nodes.map((fromNode) => readOwn(cluster, fromNode)));
   return !records.flat().some(willBeStarted);
 }
@@ -266,7 +266,8 @@ async function recordOutcomes(cluster: Cluster, { due, ...situation }: Surveyed)
     await finishLive(cluster, live, () => undefined);
 }
 
-async function attempt(
+/** The count is in the record and not in the log of `attempt`, because it has to outlast a reboot, and any node's command resets it. */
+async function tryStarts(
   cluster: Cluster,
   { config, nodes }: Situation,
   outage: Outage,
