@@ -72,6 +72,49 @@ export async function* paced(
   }
 }
 
+interface Watch {
+  /** `mustStop` is asked this often, but never twice at once. */
+  readonly checkMs: number;
+  readonly mustStop: (() => Promise<boolean>) | undefined;
+  /** Work that gives no sign of life for this long fails with `stalled`. */
+  readonly stallMs: number;
+  stalled(): Error;
+}
+
+export type WatchedWork = (signal: AbortSignal, onLife: () => void) => Promise<void>;
+
+/** Returns false if `mustStop` has ended the work. Throws what `mustStop` throws. */
+export async function watchTransfer(
+  { checkMs, mustStop, stallMs, stalled }: Watch,
+  work: WatchedWork,
+): Promise<boolean> {
+  const stop = new AbortController();
+  let checking: Promise<unknown> | undefined;
+  let aliveMs = clock.monotonic();
+  const stopChecking = clock.every(checkMs, () => {
+    if (clock.monotonic() - aliveMs > stallMs) stop.abort(stalled());
+    checking ??= mustStop?.()
+      .then((isDue) => isDue && stop.abort("stopped"))
+      .catch((error: unknown) => stop.abort(error))
+      .finally(() => {
+        checking = undefined;
+      });
+  });
+  try {
+    await work(stop.signal, () => {
+      aliveMs = clock.monotonic();
+    });
+    return true;
+  } catch (error) {
+    if (stop.signal.reason === "stopped") return false;
+    throw stop.signal.aborted ? stop.signal.reason : error;
+  } finally {
+    stopChecking();
+    // `mustStop` may change what the caller is about to continue with.
+    await checking;
+  }
+}
+
 /** Lets concurrent streams share a link and a pool. */
 export class Transfers {
   /** Streams that pass this to `paced` stay below the rate limit together. */

@@ -1,8 +1,7 @@
 import { formatGuests } from "../../format.ts";
-import { commandFailed, runOrThrow, SYNC_MS } from "../../host/run.ts";
 import { releaseFailovers } from "../../model/activity/pauses.ts";
 import type { Cluster } from "../../model/cluster.ts";
-import { editFailovers, readOpenFailovers } from "../../model/records/failover-file.ts";
+import { editFailovers, readOpenFailovers, syncFailovers } from "../../model/records/failover-file.ts";
 import {
   closeFailover,
   type Failover,
@@ -36,12 +35,7 @@ export class Batch {
 
   /** Makes the records, as they were read before this batch began, survive a power failure. */
   sync(): Promise<void> {
-    // `syncNode` ignores a failure, but a rollback cannot be undone and can wait for the next round.
-    this.synced ??= this.cluster.here.change({ what: "sync", undo: "nothing" }, async (writer) => {
-      await runOrThrow(writer, ["sync", "--file-system", "/var/lib/pve-cluster"], commandFailed(writer), {
-        timeoutMs: SYNC_MS,
-      });
-    });
+    this.synced ??= syncFailovers(this.cluster.here);
     return this.synced;
   }
 

@@ -103,6 +103,15 @@ export function bytesOf(streams: readonly Pick<SeedStream, "bytes">[]): number {
   return streams.reduce((sum, { bytes }) => sum + bytes, 0);
 }
 
+/** The pipes and ssh buffer less than this, so sending more proves that data arrives. */
+const BUFFERED_BYTES = 4e6;
+
+/** Records what a transfer that has sent this much shows about its link. */
+export function noteProgress(sync: InitialSync, sentBytes: number, elapsedMs: number): void {
+  if (sentBytes > BUFFERED_BYTES) sync.trouble = undefined;
+  if (sentBytes > 5 * BUFFERED_BYTES) sync.mbit = (sentBytes * 8) / Math.max(1, elapsedMs) / 1000;
+}
+
 /** Makes an enabled job due, without waiting for its run. */
 export async function syncSoon(
   cluster: Cluster,

@@ -2,8 +2,10 @@
 
 import type { Host, Reader } from "../../host/host.ts";
 import { rememberLast } from "../../host/remember-last.ts";
+import { commandFailed, runOrThrow, SYNC_MS } from "../../host/run.ts";
 import { parseState } from "../../host/state-file.ts";
 import { readPveFile } from "../../pve/files/pve-files.ts";
+import { shownName } from "../../storage/volume-names.ts";
 import { openState } from "./access.ts";
 import { FAILOVERS_FILE, FAILOVERS_STATE, type FailoverFile } from "./failover-format.ts";
 import {
@@ -114,6 +116,26 @@ export function updateStarts(
 
 export function setSavedDisks(here: Host, record: FailoverRecord, savedDisks: SavedDisk[]): Promise<void> {
   return changeFailovers(here, [record], JSON.stringify({ savedDisks }), (one) => ({ ...one, savedDisks }));
+}
+
+/** Records that a saved disk has been sent to `node`, and is nowhere else any more. */
+export function moveSavedDisk(here: Host, dataset: string, node: string): Promise<void> {
+  return editFailovers(here, `list ${shownName(dataset)} on ${node}`, (all) =>
+    all.map((record) => {
+      const moved = record.savedDisks.find((one) => one.dataset === dataset);
+      const others = record.savedDisks.filter((one) => one.dataset !== dataset);
+      return moved ? { ...record, savedDisks: [...others, { ...moved, node }] } : record;
+    }),
+  );
+}
+
+/** Makes the records survive a power failure. Unlike `syncNode` it throws, because it precedes what cannot be undone. */
+export async function syncFailovers(here: Host): Promise<void> {
+  await here.change({ what: "sync", undo: "nothing" }, (writer) =>
+    runOrThrow(writer, ["sync", "--file-system", "/var/lib/pve-cluster"], commandFailed(writer), {
+      timeoutMs: SYNC_MS,
+    }),
+  );
 }
 
 export function deleteFailover(here: Host, name: string): Promise<void> {

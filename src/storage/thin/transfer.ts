@@ -154,27 +154,22 @@ export function digestLv(host: Host, lv: LvName, signal?: AbortSignal): Promise<
 }
 
 /** How much of two volumes in one pool differs, in blocks of 4 KiB. It is 0 only if sizes and contents are equal. */
-export async function differingBytes(
-  host: Host,
-  lv: LvName,
-  other: LvName,
-  signal?: AbortSignal,
-): Promise<number> {
-  return Number(await ask(host, ["differ", lvPath(lv), lvPath(other)], signal));
+export async function differingBytes(host: Host, lv: LvName, other: LvName): Promise<number> {
+  return Number(await ask(host, ["differ", lvPath(lv), lvPath(other)]));
 }
 
 /** The space of a volume's chunks, without those that it shares with `base`. It reads only the pool's metadata. */
 export async function unsharedBytes(host: Host, lv: LvName, base?: LvName): Promise<number> {
-  return Number(await ask(host, ["unshared", lvPath(lv), ...(base ? [lvPath(base)] : [])], undefined));
+  return Number(await ask(host, ["unshared", lvPath(lv), ...(base ? [lvPath(base)] : [])]));
 }
 
 /** Whether a disk has changed since a snapshot of the same size. The disk is neither activated nor opened. */
 export async function wasWritten(host: Host, disk: LvName, snapshot: LvName): Promise<boolean> {
-  return (await ask(host, ["written", lvPath(disk), lvPath(snapshot)], undefined)) !== "no";
+  return (await ask(host, ["written", lvPath(disk), lvPath(snapshot)])) !== "no";
 }
 
 /** These count as changes, because they activate volumes and reserve a snapshot of the metadata. */
-function ask(host: Host, args: Argv, signal: AbortSignal | undefined): Promise<string> {
+function ask(host: Host, args: Argv, signal?: AbortSignal): Promise<string> {
   const { argv, failure } = end(host, args, signal);
   return host.change({ what: `read ${args.slice(1).join(" and ")}`, undo: "not needed" }, async (writer) => {
     const result = await writer.run(argv, { timeoutMs: READ_MS, ...(signal && { signal }) });

@@ -18,11 +18,11 @@ import {
   editFailovers,
   readFailovers,
   setSavedDisks,
+  syncFailovers,
 } from "../../../model/records/failover-file.ts";
 import { type FailoverRecord, freeTime, nameOf } from "../../../model/records/failovers.ts";
 import { deleteSavedConfig, saveConfig } from "../../../model/records/saved-configs.ts";
 import type { PveNode } from "../../../pve/nodes.ts";
-import { Batch } from "../batch.ts";
 
 /** Finds the record between steps 1 and 3. */
 export function findBegun(
@@ -60,7 +60,7 @@ export async function setAside(
   if (!record) return;
   await saveConfig(cluster.here, record, text);
   // The new names will survive a power failure, so what explains them has to as well.
-  await new Batch(cluster).sync();
+  await syncFailovers(cluster.here);
   await driver.setAside(
     node,
     record,

@@ -1,23 +1,45 @@
 import { dirname } from "node:path/posix";
 import type { Reader } from "../../../host/host.ts";
 import type { PoolSpace } from "../../../storage/pool.ts";
-import { parseVolume } from "../../../storage/volume-names.ts";
+import { guestOfDisk, parseVolume } from "../../../storage/volume-names.ts";
 import type { Driver } from "../driver.ts";
+import type { ComparableVolume } from "../volume.ts";
 import { cloneVolume, deleteVolumes, mountVolume, renameVolume } from "./clones.ts";
 import { exchangeVolumes } from "./exchange.ts";
 import { thinFootprint } from "./footprint.ts";
 import { gatherVolumes } from "./gather.ts";
-import { listThinVolumes } from "./inventory.ts";
-import { thinPoints } from "./points.ts";
-import { readThin } from "./pools.ts";
-import { thinVolumes } from "./reader.ts";
+import { listThinVolumes, versionDisksIn } from "./inventory.ts";
+import { versionsIn } from "./layout.ts";
+import { readScope, readThin } from "./pools.ts";
 import { discardSync, planRemoval, renumber } from "./remove.ts";
+import { withFollowedNames } from "./renamed.ts";
 import { advanceSync, readReplica, replicaReader } from "./replicas.ts";
+import { savedOn } from "./saved.ts";
+import { deleteVersion, readStore } from "./store.ts";
+import { takeVersion } from "./take.ts";
 import { compare, isReplaced, saveChanges, setAside, turnIntoReplica } from "./unreplicated.ts";
+import type { ThinVolume } from "./volumes.ts";
 import { volumesIn } from "./volumes.ts";
 
 export const thinDriver: Driver = {
-  ...thinVolumes,
+  async names(node, pools) {
+    const all = [...volumesIn(await readThin(node)).keys()];
+    return all.filter((name) => pools.includes(name) || pools.includes(dirname(name)));
+  },
+  async read(node, names, guests = []) {
+    const wanted = new Set([...names, ...names.map(dirname)]);
+    const thin = withFollowedNames(await readThin(node), guests);
+    return new Map([...volumesIn(thin)].filter(([name]) => wanted.has(name)));
+  },
+  async volumesOf(node, scope) {
+    const all = [...volumesIn(await readScope(node, scope)).values()];
+    const own = all.filter(({ name }) => guestOfDisk(name) === scope.guest);
+    return new Map(own.map((one) => [one.name, asComparable(one)]));
+  },
+  async listSaved(nodes, record) {
+    const found = nodes.map(async (node) => savedOn(node.name, await readScope(node, record), record));
+    return (await Promise.all(found)).flat();
+  },
   list: listThinVolumes,
   space: readSpace,
   footprint: thinFootprint,
@@ -27,7 +49,32 @@ export const thinDriver: Driver = {
   delete: deleteVolumes,
   gather: gatherVolumes,
   exchange: exchangeVolumes,
-  ...thinPoints,
+  // A scheduled point is a version like that of a sync. Nothing depends on it, and it is in the way of nothing.
+  async snapshots(node, volumes) {
+    const guests = new Set(volumes.map((volume) => parseVolume(volume)?.guest));
+    const isLeftOver = (volume: string) =>
+      parseVolume(volume)?.kind === "disk" && guests.has(parseVolume(volume)?.guest);
+    return versionDisksIn(await readThin(node))
+      .filter(({ volume, kind }) => volumes.includes(volume) || (kind === "point" && isLeftOver(volume)))
+      .map(({ lv, ...snapshot }) => ({ ...snapshot, isInUse: lv.isOpen, clones: [] }));
+  },
+  async takePoint(cluster, guest, volumes, point) {
+    const version = await takeVersion(cluster, guest, volumes, { point });
+    return typeof version === "string" ? version : "taken";
+  },
+  // The other disks go too, because they would no longer be listed.
+  async deleteSnapshot(cluster, { id, home }, { guid }) {
+    const node = await cluster.node(home);
+    const version = versionsIn((await readStore(node)).lvs, id).find(({ disks }) =>
+      disks.some((one) => one.guid === guid),
+    );
+    if (!version) return true;
+    if (version.disks.some(({ lv }) => lv.isOpen) || !(await cluster.replication.isIdle(node, id, 0)))
+      return false;
+    await deleteVersion(node, version);
+    return true;
+  },
+  neededSnapshots: async (_cluster, _guest, all) => all.filter(({ kind }) => kind === "sync"),
   readReplica,
   replicaReader,
   advanceSync,
@@ -40,6 +87,16 @@ export const thinDriver: Driver = {
   turnIntoReplica,
   setAside,
 };
+
+function asComparable(volume: ThinVolume): ComparableVolume {
+  return {
+    ...volume,
+    isReplicaOf: async ({ syncs }) => syncs.some((name) => volume.syncs.includes(name)),
+    // A sync never writes to a disk, and saves a newer replica before it deletes it.
+    isAheadOf: () => false,
+    hasOwnChanges: async () => volume.wasWritten,
+  };
+}
 
 /** A pool is as full as its data or its metadata, and one whose use is unknown has no space. */
 async function readSpace(node: Reader): Promise<Map<string, PoolSpace>> {

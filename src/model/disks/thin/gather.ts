@@ -9,7 +9,7 @@ import { unblockPoolsOf } from "../../../storage/thin/health.ts";
 import { removeLvs, sealLv, snapshotLvs, tagLv } from "../../../storage/thin/lvm.ts";
 import { isThin, RESTORING_PREFIX, shownName } from "../../../storage/volume-names.ts";
 import type { Cluster } from "../../cluster.ts";
-import { editFailovers, readFailovers } from "../../records/failover-file.ts";
+import { moveSavedDisk, readFailovers } from "../../records/failover-file.ts";
 import { nameOf } from "../../records/failovers.ts";
 import { type DataSwitch, switchFailure } from "../../records/switches.ts";
 import { assertClosed, partsOf, unmountVolume } from "./clones.ts";
@@ -86,14 +86,7 @@ async function moveSaved(cluster: Cluster, change: DataSwitch, from: PveNode, sa
     throw switchFailure(change, `${shownName(saved)} is missing on ${from.name}`);
   }
   await removeLvs(from, parts);
-  await editFailovers(cluster.here, `list ${shownName(saved)} on ${change.node}`, (all) =>
-    all.map((record) => ({
-      ...record,
-      savedDisks: record.savedDisks.map((one) =>
-        one.dataset === saved ? { ...one, node: change.node } : one,
-      ),
-    })),
-  );
+  await moveSavedDisk(cluster.here, saved, change.node);
 }
 
 /** The guest's node gives up its snapshot of the replica when its pool fills. The caller notices if no node has it. */

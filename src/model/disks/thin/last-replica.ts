@@ -5,13 +5,12 @@
 
 import { basename, dirname } from "node:path/posix";
 import { clock } from "../../../host/clock.ts";
-import { commandFailed, runOrThrow, SYNC_MS } from "../../../host/run.ts";
 import { parseGuestConfig } from "../../../pve/guests/config.ts";
 import { isSameGuest } from "../../../pve/guests/identity.ts";
 import { readListedTasks } from "../../../pve/guests/task-lists.ts";
 import { renameLv, snapshotLvs, tagLv } from "../../../storage/thin/lvm.ts";
 import { unsharedBytes } from "../../../storage/thin/transfer.ts";
-import { editFailovers, readFailovers } from "../../records/failover-file.ts";
+import { editFailovers, readFailovers, syncFailovers } from "../../records/failover-file.ts";
 import {
   type FailoverRecord,
   freeTime,
@@ -135,11 +134,7 @@ export async function saveReplica(
     all.some((one) => nameOf(one) === nameOf(id)) ? all : [...all, record],
   );
   // The tag survives a power failure, so the record has to as well.
-  await here.change({ what: "sync", undo: "nothing" }, (writer) =>
-    runOrThrow(writer, ["sync", "--file-system", "/var/lib/pve-cluster"], commandFailed(writer), {
-      timeoutMs: SYNC_MS,
-    }),
-  );
+  await syncFailovers(here);
   await tagLv(node, lvOf(first.lv), { add: [SAVED_TAG] });
 }
 

@@ -21,7 +21,8 @@ import { configPath } from "../../../pve/guests/guest.ts";
 import { substituteFor, thinPoolIn, thinStoragesOn } from "../../../pve/guests/storage-on-node.ts";
 import { isNodeName, readNodeName } from "../../../pve/node.ts";
 import { findLv, type Lv, listThin, type ThinListing, type ThinPool } from "../../../storage/thin/list.ts";
-import { guestOfDisk, THIN_PREFIX } from "../../../storage/volume-names.ts";
+import { guestOfDisk, isThin, shownName, THIN_PREFIX } from "../../../storage/volume-names.ts";
+import type { Scope } from "../volume.ts";
 
 export interface ThinNode {
   readonly name: string;
@@ -42,6 +43,21 @@ export async function readThin(node: Reader): Promise<ThinNode> {
   const listing = thinStoragesOn(storages, name).length > 0 ? await listThin(node) : { pools: [], lvs: [] };
   const aliases = aliasesIn(storages).map((alias) => followMove(node, name, alias, storages, listing));
   return thinNodeOf(name, storages, listing, await Promise.all(aliases));
+}
+
+/** Throws E_TAKEOVER if the node lacks one of the scope's `pools`, whose volumes would seem to be gone. */
+export async function readScope(node: Reader, { pools = [] }: Scope): Promise<ThinNode> {
+  const thin = await readThin(node);
+  const absent = pools.find((pool) => isThin(pool) && !thin.pools.has(pool));
+  if (absent === undefined) return thin;
+  throw new UserError(
+    "E_TAKEOVER",
+    `${node.name} does not have the thin pool of the storage ${shownName(absent)}`,
+    {
+      likely: "the disk with its volume group is missing",
+      fix: `on ${node.name}: pvesm status; lvs`,
+    },
+  );
 }
 
 /** A disk may have been moved or created in another storage of its alias, which only the next sync records. */

@@ -16,7 +16,14 @@ import type { Cluster } from "../../cluster.ts";
 import type { InitialSync } from "../../records/initial-syncs.ts";
 import { formatRate } from "../../uplinks.ts";
 import { recordAliases } from "../aliases.ts";
-import { type Replica, type ReplicaReader, type SeedStream, type SyncControl, union } from "../replicas.ts";
+import {
+  noteProgress,
+  type Replica,
+  type ReplicaReader,
+  type SeedStream,
+  type SyncControl,
+  union,
+} from "../replicas.ts";
 import { type ReplicatedGuest, readReplicatedGuest } from "../replicated-guest.ts";
 import { allOf } from "./follow.ts";
 import { findIrreplaceable, saveReplica } from "./last-replica.ts";
@@ -202,8 +209,6 @@ export async function advanceSync(cluster: Cluster, sync: InitialSync, control: 
 /** The job knows no time window, so it takes over only after a short round, unless the guest writes too fast for one. */
 const SHORT_ROUND_MS = 10 * 60_000;
 const MAX_ROUNDS = 6;
-/** The pipes and ssh buffer less than this, so sending more proves that data arrives. */
-const BUFFERED_BYTES = 4e6;
 
 async function sendRound(cluster: Cluster, sync: InitialSync, control: SyncControl) {
   sync.stage = "sending";
@@ -226,9 +231,7 @@ async function sendRound(cluster: Cluster, sync: InitialSync, control: SyncContr
     onProgress(sentBytes, leftBytes) {
       sync.leftBytes = leftBytes;
       sync.totalBytes = Math.max(sync.totalBytes, leftBytes);
-      if (sentBytes > BUFFERED_BYTES) sync.trouble = undefined;
-      if (sentBytes > 5 * BUFFERED_BYTES)
-        sync.mbit = (sentBytes * 8) / Math.max(1, clock.monotonic() - startedMs) / 1000;
+      noteProgress(sync, sentBytes, clock.monotonic() - startedMs);
     },
   });
   if (reason)

@@ -3,10 +3,10 @@
 import { basename } from "node:path/posix";
 import { UserError } from "../../../errors.ts";
 import { longTime } from "../../../format.ts";
-import { clock } from "../../../host/clock.ts";
 import { routinely } from "../../../host/unattended.ts";
 import type { PveNode } from "../../../pve/nodes.ts";
-import { paced } from "../../../storage/pipe.ts";
+import type { WatchedWork } from "../../../storage/pipe.ts";
+import { paced, watchTransfer } from "../../../storage/pipe.ts";
 import { removeLvs, renameLv, tagLv } from "../../../storage/thin/lvm.ts";
 import { transferLv, unsharedBytes } from "../../../storage/thin/transfer.ts";
 import { THIN_LIMITS } from "../../parts/thin.ts";
@@ -206,35 +206,12 @@ const STALL_MS = 30 * 60_000;
 const CLEARED_BYTES_PER_MS = 200e3;
 
 /** Returns false if `mustStop` has ended the work. */
-export async function untilStopped(
+export function untilStopped(
   mustStop: SendOptions["mustStop"],
   stallMs: number,
-  work: (signal: AbortSignal, onLife: () => void) => Promise<void>,
+  work: WatchedWork,
 ): Promise<boolean> {
-  const stop = new AbortController();
-  let checking: Promise<unknown> | undefined;
-  let aliveMs = clock.monotonic();
-  const stopChecking = clock.every(CHECK_MS, () => {
-    if (clock.monotonic() - aliveMs > stallMs) stop.abort(stalled(stallMs));
-    checking ??= mustStop?.()
-      .then((isDue) => isDue && stop.abort("stopped"))
-      .catch((error: unknown) => stop.abort(error))
-      .finally(() => {
-        checking = undefined;
-      });
-  });
-  try {
-    await work(stop.signal, () => {
-      aliveMs = clock.monotonic();
-    });
-    return true;
-  } catch (error) {
-    if (stop.signal.reason === "stopped") return false;
-    throw stop.signal.aborted ? stop.signal.reason : error;
-  } finally {
-    stopChecking();
-    await checking;
-  }
+  return watchTransfer({ checkMs: CHECK_MS, mustStop, stallMs, stalled: () => stalled(stallMs) }, work);
 }
 
 function stalled(ms: number): UserError {

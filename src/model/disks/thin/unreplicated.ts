@@ -26,9 +26,8 @@ import { type Difference, readLeftDatasets, returnAdvice, type Sides } from "../
 import type { SavedScope, Scope } from "../volume.ts";
 import { presentHistory } from "./history.ts";
 import { DAMAGED_TAG, replicaIn, unfinishedIn, versionName, versionsIn } from "./layout.ts";
-import { readThin, type ThinNode } from "./pools.ts";
+import { readScope, readThin, type ThinNode } from "./pools.ts";
 import { PROMOTING_PREFIX } from "./promote.ts";
-import { readScope } from "./reader.ts";
 import { assertUnused, type Fork, keepSnapshots, keepVolume, savedOn } from "./saved.ts";
 import { deleteVersion, lvOf, readStore, type StoredDisk, type StoredVersion, storeOf } from "./store.ts";
 import { areLinked, replicaOn, SNAPSHOT_PREFIX, snapshotsOf, versionsOn } from "./volumes.ts";

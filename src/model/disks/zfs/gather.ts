@@ -8,7 +8,7 @@ import { isFileSystem } from "../../../storage/volume-names.ts";
 import { missingStreams } from "../../../storage/zfs/compare.ts";
 import type { Datasets } from "../../../storage/zfs/datasets.ts";
 import type { Cluster } from "../../cluster.ts";
-import { editFailovers, readFailovers } from "../../records/failover-file.ts";
+import { moveSavedDisk, readFailovers } from "../../records/failover-file.ts";
 import type { FailoverRecord, SavedDisk } from "../../records/failovers.ts";
 import type { DataSwitch } from "../../records/switches.ts";
 import { savedName } from "../names.ts";
@@ -109,13 +109,7 @@ async function moveClone(
   }
   const arrived = await read(to);
   if (!arrived || arrived.token !== undefined) throw incomplete;
-  await editFailovers(cluster.here, `list ${dataset} on ${to.name}`, (all) =>
-    all.map((record) => {
-      const moved = record.savedDisks.find((one) => one.dataset === dataset);
-      const others = record.savedDisks.filter((one) => one.dataset !== dataset);
-      return moved ? { ...record, savedDisks: [...others, { ...moved, node: to.name }] } : record;
-    }),
-  );
+  await moveSavedDisk(cluster.here, dataset, to.name);
 }
 
 /** The owner may have inspected the data, and a shell that is still in its directory would block the exchange. */

@@ -5,7 +5,7 @@ import { longTime, size } from "../../../format.ts";
 import { clock } from "../../../host/clock.ts";
 import type { Host } from "../../../host/host.ts";
 import type { PveNode } from "../../../pve/nodes.ts";
-import { paced, type Transfers } from "../../../storage/pipe.ts";
+import { paced, type Transfers, watchTransfer } from "../../../storage/pipe.ts";
 import { unlessOutOfSpace } from "../../../storage/pool.ts";
 import { poolOf, withoutThin } from "../../../storage/volume-names.ts";
 import type { Stream } from "../../../storage/zfs/compare.ts";
@@ -48,36 +48,23 @@ export async function sendStream(
   if (!rest) return to.zfs.discardPartial(partial);
   if (!mayBegin(rest.bytes)) return;
   const startedMs = clock.monotonic();
-  let [sentBytes, progressMs] = [0, startedMs];
-  const onBytes = (count: number) => {
-    sentBytes += count;
-    progressMs = clock.monotonic();
-    onProgress?.(sentBytes, Math.max(0, rest.bytes - sentBytes), progressMs - startedMs);
-  };
-  const stop = new AbortController();
-  let checking: Promise<unknown> | undefined;
-  const stopChecking = clock.every(30_000, () => {
-    if (clock.monotonic() - progressMs > STALL_MS) stop.abort(stalled(name));
-    checking ??= mustStop(clock.monotonic() - startedMs)
-      .then((isDue) => isDue && stop.abort())
-      .catch((error: unknown) => stop.abort(error))
-      .finally(() => {
-        checking = undefined;
-      });
-  });
-  const { signal } = stop;
   const what = `${partial?.token === undefined ? "receive" : "resume"} ${name === stream.dataset ? stream.snapshot : name}`;
-  try {
+  const watch = {
+    checkMs: 30_000,
+    mustStop: () => mustStop(clock.monotonic() - startedMs),
+    stallMs: STALL_MS,
+    stalled: () => stalled(name),
+  };
+  await watchTransfer(watch, (signal, onLife) => {
+    let sentBytes = 0;
+    const onBytes = (count: number) => {
+      sentBytes += count;
+      onLife();
+      onProgress?.(sentBytes, Math.max(0, rest.bytes - sentBytes), clock.monotonic() - startedMs);
+    };
     const input = paced(from.zfs.send(rest, signal), limitMbit, onBytes, pace);
-    await to.zfs.receive(name, input, { what, undo, properties, signal });
-  } catch (error) {
-    if (!signal.aborted) throw error;
-    if (signal.reason instanceof UserError) throw signal.reason;
-  } finally {
-    stopChecking();
-    // `mustStop` may change what the caller is about to continue with.
-    await checking;
-  }
+    return to.zfs.receive(name, input, { what, undo, properties, signal });
+  });
 }
 
 function stalled(dataset: string): UserError {

@@ -20,7 +20,7 @@ import { type Dataset, isChangedByMount } from "../../../../storage/zfs/datasets
 import type { Cluster } from "../../../cluster.ts";
 import type { InitialSync } from "../../../records/initial-syncs.ts";
 import { assertCapacity, assertSourceRoom, snapshotNeeds } from "../../../storages/space.ts";
-import { bytesOf, type SyncControl, UNDO_SYNC, union } from "../../replicas.ts";
+import { bytesOf, noteProgress, type SyncControl, UNDO_SYNC, union } from "../../replicas.ts";
 import { sendStream } from "../send.ts";
 import { type Disk, readZfsReplica, type ZfsReplica } from "./facts.ts";
 import { assertNoLeftovers, assertOnlyReplicas, assertStaysEncrypted, missingTemplates } from "./refusals.ts";
@@ -150,8 +150,6 @@ function noTemplate(template: string, { target }: InitialSync): UserError {
   });
 }
 
-/** The pipes and ssh buffer less than this, so sending more proves that data arrives. */
-const BUFFERED_BYTES = 4e6;
 /** The resume token from which the last attempt of each sync started. */
 const lastTokens = new WeakMap<InitialSync, string | undefined>();
 
@@ -180,8 +178,7 @@ function send(
     },
     onProgress(sentBytes, leftBytes, elapsedMs) {
       sync.leftBytes = leftBytes + laterBytes;
-      if (sentBytes > BUFFERED_BYTES) sync.trouble = undefined;
-      if (sentBytes > 5 * BUFFERED_BYTES) sync.mbit = (sentBytes * 8) / elapsedMs / 1000;
+      noteProgress(sync, sentBytes, elapsedMs);
     },
     async mustStop() {
       if (await control.mustStop()) return true;
