@@ -45,13 +45,10 @@ import {
   forceQuorum,
   formatAbsence,
   formatNames,
-  lanFallbackWarnings,
   primaryRisks,
-  primaryWarnings,
   probeMissingNodes,
   silentQdeviceWarnings,
 } from "../../model/splits/force-quorum.ts";
-import { parseCorosyncConf } from "../../pve/corosync/conf.ts";
 import { readDatabase } from "../../pve/database.ts";
 import { type GuestSetup, readSetup } from "../../pve/guests/guest.ts";
 import { closingSteps } from "./cards.ts";
@@ -66,7 +63,7 @@ import {
   withVerb,
 } from "./plan/outage.ts";
 import { dataRisks } from "./plan/place.ts";
-import { neededGuestWarnings, withoutQuorumWarnings } from "./plan/second-start.ts";
+import { neededGuestWarnings, secondStartWarnings } from "./plan/second-start.ts";
 import { continueWithStorages } from "./plan/storages.ts";
 import { leftoverSteps, restoreSteps } from "./restore-steps.ts";
 import { failoverSteps, unstartedGuests } from "./steps.ts";
@@ -193,7 +190,7 @@ async function failOverOnce(cluster: Cluster, options: FailoverOptions, ui: Ui):
             `tailmox then stops them on ${failedNodes}.`,
           ...(placed.some(({ cards }) => cards.some(({ kind }) => kind === "disabled")) ? [NOT_ENABLED] : []),
           ...silentQdeviceWarnings(partition),
-          ...secondStartWarnings(inspection, partition, withoutQuorumWarnings(facts, moving)),
+          ...secondStartWarnings(inspection, partition, facts, moving),
           ...neededGuestWarnings(facts, moving),
         ];
   const moved = [
@@ -287,38 +284,6 @@ async function takeFromService(
     placed: candidates.placed.filter(({ guest }) => !hasArrived(guest.id)),
     earlier: unfinishedOf(records, nodes),
   };
-}
-
-function secondStartWarnings(
-  inspection: Inspection,
-  partition: Partition,
-  others: readonly string[],
-): string[] {
-  const missing = inspection.facts.members.filter(({ name }) => !partition.names.includes(name));
-  const warnings = [
-    ...others,
-    ...qdeviceWarnings(inspection, partition),
-    ...primaryWarnings(partition),
-    ...lanFallbackWarnings(partition.quorate ? [] : missing),
-  ];
-  const outcome =
-    "When the nodes reconnect, this failover stands: tailmox stops those instances and saves their changes.";
-  return warnings.length > 0 ? [...warnings, outcome] : [];
-}
-
-/**
- * The QDevice does not know which nodes have the newer /etc/pve. If half of the nodes miss the failover, it can later give
- * them quorum, and they start the guests from their old configuration.
- */
-function qdeviceWarnings({ facts }: Inspection, partition: Partition): string[] {
-  const names = facts.members.map(({ name }) => name).filter((name) => !partition.names.includes(name));
-  const hasQdevice = parseCorosyncConf(partition.members[0].facts.conf ?? "")?.qdevice === true;
-  if (!hasQdevice || names.length < partition.names.length) return [];
-  const [failed, remaining] = [formatNames({ names }), formatNames(partition)];
-  return [
-    `!! If the QDevice gives ${failed} quorum while ${remaining} ${partition.names.length === 1 ? "is" : "are"} offline, ` +
-      "these guests start there a second time.",
-  ];
 }
 
 /** Once the steps have begun, no error ends with the exit status of a refusal. */

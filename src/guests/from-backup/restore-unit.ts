@@ -11,7 +11,7 @@ import { unix } from "../../host/unix-text.ts";
 import { UNDO } from "../../model/records/failover-file.ts";
 import type { RestoreRecord } from "../../model/records/restores.ts";
 
-function unitOf({ vmid }: Pick<RestoreRecord, "vmid">): string {
+function unitOf({ vmid }: RestoreRecord): string {
   return `tailmox-restore-${vmid}`;
 }
 
@@ -43,10 +43,7 @@ interface UnitState {
 }
 
 /** Returns undefined if the node does not answer. */
-async function tryReadUnit(
-  host: Reader,
-  record: Pick<RestoreRecord, "vmid">,
-): Promise<UnitState | undefined> {
+async function tryReadUnit(host: Reader, record: RestoreRecord): Promise<UnitState | undefined> {
   const names = "LoadState,ActiveState,ExecMainStartTimestampMonotonic,ExecMainExitTimestampMonotonic";
   const { stdout } = await host.run(["systemctl", "show", unitOf(record), `--property=${names}`], {
     timeoutMs: 30_000,
@@ -70,7 +67,7 @@ const LONGEST_MS = 7 * 24 * 3_600_000;
  */
 export async function followUnit(
   host: Reader,
-  record: Pick<RestoreRecord, "vmid" | "guest">,
+  record: RestoreRecord,
   onProgress: (message: string) => void,
   isEnough: () => Promise<boolean> = async () => false,
 ): Promise<UnitState> {
@@ -98,7 +95,7 @@ export async function followUnit(
 }
 
 /** Waits only for the node to answer. Throws as `followUnit` does. */
-export function readUnit(host: Reader, record: Pick<RestoreRecord, "vmid" | "guest">): Promise<UnitState> {
+export function readUnit(host: Reader, record: RestoreRecord): Promise<UnitState> {
   return followUnit(
     host,
     record,
@@ -108,11 +105,7 @@ export function readUnit(host: Reader, record: Pick<RestoreRecord, "vmid" | "gue
 }
 
 /** The last lines that the restore has printed. */
-export async function readOutput(
-  host: Reader,
-  record: Pick<RestoreRecord, "vmid">,
-  lines: number,
-): Promise<string> {
+export async function readOutput(host: Reader, record: RestoreRecord, lines: number): Promise<string> {
   const { stdout } = await host.run(
     ["journalctl", "--no-pager", "--quiet", "-t", unitOf(record), "-o", "cat", "-n", String(lines)],
     { timeoutMs: 30_000 },
@@ -122,7 +115,7 @@ export async function readOutput(
 }
 
 /** Ends the restore if it is running, and forgets its result. */
-export async function removeUnit(host: Host, record: Pick<RestoreRecord, "vmid">): Promise<void> {
+export async function removeUnit(host: Host, record: RestoreRecord): Promise<void> {
   const unit = unitOf(record);
   const state = (await tryReadUnit(host, record))?.state;
   if (state === "absent") return;

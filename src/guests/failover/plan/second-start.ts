@@ -2,10 +2,47 @@
 
 import { formatGuests } from "../../../format.ts";
 import type { ClusterFacts } from "../../../model/guests/cluster-facts.ts";
+import type { Inspection } from "../../../model/inspection/inspect.ts";
+import type { Partition } from "../../../model/inspection/partitions.ts";
 import { isRouter, startsWithoutQuorum } from "../../../model/placement/routers.ts";
+import { formatNames, lanFallbackWarnings, primaryWarnings } from "../../../model/splits/force-quorum.ts";
+import { parseCorosyncConf } from "../../../pve/corosync/conf.ts";
 import type { GuestSetup } from "../../../pve/guests/guest.ts";
+import { withVerb } from "./outage.ts";
 
-export function withoutQuorumWarnings(facts: ClusterFacts, guests: readonly GuestSetup[]): string[] {
+export function secondStartWarnings(
+  inspection: Inspection,
+  partition: Partition,
+  facts: ClusterFacts,
+  guests: readonly GuestSetup[],
+): string[] {
+  const missing = inspection.facts.members.filter(({ name }) => !partition.names.includes(name));
+  const warnings = [
+    ...withoutQuorumWarnings(facts, guests),
+    ...qdeviceWarnings(inspection, partition),
+    ...primaryWarnings(partition),
+    ...lanFallbackWarnings(partition.quorate ? [] : missing),
+  ];
+  const outcome =
+    "When the nodes reconnect, this failover stands: tailmox stops those instances and saves their changes.";
+  return warnings.length > 0 ? [...warnings, outcome] : [];
+}
+
+/**
+ * The QDevice does not know which nodes have the newer /etc/pve. If half of the nodes miss the failover, it can later give
+ * them quorum, and they start the guests from their old configuration.
+ */
+function qdeviceWarnings({ facts }: Inspection, partition: Partition): string[] {
+  const names = facts.members.map(({ name }) => name).filter((name) => !partition.names.includes(name));
+  const hasQdevice = parseCorosyncConf(partition.members[0].facts.conf ?? "")?.qdevice === true;
+  if (!hasQdevice || names.length < partition.names.length) return [];
+  return [
+    `!! If the QDevice gives ${formatNames({ names })} quorum while ${withVerb(partition.names, "is", "are")} offline, ` +
+      "these guests start there a second time.",
+  ];
+}
+
+function withoutQuorumWarnings(facts: ClusterFacts, guests: readonly GuestSetup[]): string[] {
   const covered = guests.filter((guest) => startsWithoutQuorum(facts, guest));
   return [...Map.groupBy(covered, ({ home }) => home)].map(
     ([node, own]) =>
