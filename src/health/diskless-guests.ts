@@ -1,38 +1,91 @@
+import { dirname } from "node:path/posix";
 import { thinFactsOf } from "../model/disks/probed.ts";
 import { returnAdvice } from "../model/disks/unreplicated.ts";
 import type { GuestConfigs } from "../model/guests/guest-configs.ts";
 import { jobsOfGuest } from "../model/placement/checks/volumes.ts";
 import type { NodeFacts } from "../model/placement/node-facts.ts";
+import type { Section } from "../pve/files/section-file.ts";
+import type { GuestSetup } from "../pve/guests/guest.ts";
+import type { ReplicationJob } from "../pve/replication/jobs.ts";
+import { isCloudInitName, isThin } from "../storage/volume-names.ts";
 import type { Finding } from "./finding.ts";
 
-/** Finds the guests that HA or the owner has moved to a replica on LVM-thin, in which Proxmox sees no disks. */
+type Explanation = Pick<Finding, "what" | "why" | "fix">;
+
+/** Finds the guests whose configuration is on a node on which Proxmox sees none of their disks. */
 export function disklessFindings({ cluster, guests }: GuestConfigs, nodes: readonly NodeFacts[]): Finding[] {
   return guests.flatMap((guest): Finding[] => {
-    const { id, home, title, disks, settings } = guest;
-    const disksOn = (name: string) => {
-      const node = nodes.find((one) => one.name === name);
-      const thin = node && thinFactsOf(cluster.storages, node, [guest]);
-      return thin && disks.flatMap(({ dataset = "" }) => thin.volumes.get(dataset) ?? []);
-    };
-    const replica = disksOn(home)?.find(({ needsPromotion }) => needsPromotion);
-    const jobs = jobsOfGuest(cluster, guest);
-    const origin = (jobs.find((job) => job.id === replica?.lastJob) ?? jobs[0])?.target;
+    const { id, home, settings } = guest;
     // A rollback removes a disk for a moment.
-    if (!replica || origin === undefined || settings.has("lock")) return [];
-    const old = disksOn(origin);
-    const isOnlyReplica = jobs.every(({ target }) => !disksOn(target)?.length);
-    const start = guest.ha === undefined ? `; then on ${origin}: ${guest.tool} start ${id}` : "";
-    const fix = !old
+    if (settings.has("lock")) return [];
+    const jobs = jobsOfGuest(cluster, guest);
+    const found = atThinReplica(guest, jobs, nodes, cluster.storages) ?? withoutDatasets(guest, jobs, nodes);
+    return found ? [{ id: "guest-diskless", level: "danger", guest: id, members: [home], ...found }] : [];
+  });
+}
+
+function atThinReplica(
+  guest: GuestSetup,
+  jobs: readonly ReplicationJob[],
+  nodes: readonly NodeFacts[],
+  storages: readonly Section[],
+): Explanation | undefined {
+  const { id, home, title, disks } = guest;
+  const disksOn = (name: string) => {
+    const node = nodes.find((one) => one.name === name);
+    const thin = node && thinFactsOf(storages, node, [guest]);
+    return thin && disks.flatMap(({ dataset = "" }) => thin.volumes.get(dataset) ?? []);
+  };
+  const replica = disksOn(home)?.find(({ needsPromotion }) => needsPromotion);
+  const origin = (jobs.find((job) => job.id === replica?.lastJob) ?? jobs[0])?.target;
+  if (!replica || origin === undefined) return undefined;
+  const old = disksOn(origin);
+  const isOnlyReplica = jobs.every(({ target }) => !disksOn(target)?.length);
+  return {
+    what: `${title} cannot start, because ${home} has only a replica of its disks`,
+    why: "Proxmox cannot use a replica on LVM-thin. The configuration was probably moved by HA or by hand.",
+    fix: !old
       ? `if ${origin} has failed: tailmox failover ${origin} ${id}`
       : old.some(({ needsPromotion }) => !needsPromotion)
-        ? `its disks are on ${origin}; ${returnAdvice(guest, origin)}${start}`
-        : `to continue from its last sync: tailmox restore ${id} ${isOnlyReplica ? "replica" : `replica-${home}`}`;
-    return [
-      {
-        ...{ id: "guest-diskless", level: "danger", guest: id, members: [home], fix },
-        what: `${title} cannot start, because ${home} has only a replica of its disks`,
-        why: "Proxmox cannot use a replica on LVM-thin. The configuration was probably moved by HA or by hand.",
-      },
-    ];
-  });
+        ? moveAdvice(guest, origin)
+        : `to continue from its last sync: tailmox restore ${id} ${isOnlyReplica ? "replica" : `replica-${home}`}`,
+  };
+}
+
+function withoutDatasets(
+  guest: GuestSetup,
+  jobs: readonly ReplicationJob[],
+  nodes: readonly NodeFacts[],
+): Explanation | undefined {
+  const { home, title, disks } = guest;
+  // Even a start that fails for lack of the other disks creates a cloud-init drive.
+  const names = disks
+    .flatMap(({ dataset }) => dataset ?? [])
+    .filter((name) => !isThin(name) && !isCloudInitName(name));
+  const own = nodes.find(({ name }) => name === home)?.datasets;
+  // The disks may be in a pool that is not imported, and the newest ones on a node that has not answered.
+  if (names.length === 0 || !names.every((name) => own?.has(dirname(name)) && !own.has(name)))
+    return undefined;
+  if (nodes.some(({ datasets }) => !datasets)) return undefined;
+  const [newest] = nodes
+    .filter(({ datasets }) => names.every((name) => datasets?.has(name)))
+    .map(({ name, datasets }) => ({
+      name,
+      syncedMs: Math.max(...names.map((one) => datasets?.get(one)?.syncedMs ?? 0)),
+      isTarget: jobs.some(({ target }) => target === name),
+    }))
+    // The node that has sent the last sync also has what was written afterwards.
+    .sort((a, b) => b.syncedMs - a.syncedMs || Number(a.isTarget) - Number(b.isTarget));
+  return (
+    newest && {
+      what: `${title} cannot start, because ${home} has none of its disks`,
+      why: "The configuration was probably moved by HA or by hand, or /etc/pve was restored to an earlier state.",
+      fix: moveAdvice(guest, newest.name),
+    }
+  );
+}
+
+function moveAdvice(guest: GuestSetup, node: string): string {
+  const start = guest.ha === undefined ? `; then on ${node}: ${guest.tool} start ${guest.id}` : "";
+  return `its disks are on ${node}; ${returnAdvice(guest, node)}${start}`;
 }

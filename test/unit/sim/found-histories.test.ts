@@ -11,6 +11,15 @@ const ROUTER = [{ kind: "vm", replicas: 2, isRouter: true }] as const;
 const KEEP_HOME = ["site loses internet", "failover", "block corosync", "recover --keep"] as const;
 
 const FOUND: Record<string, History> = {
+  "doctor leads a guest back to its disks after a restored config.db has forgotten its migration": {
+    nodes: 4,
+    homeNodes: 2,
+    guests: [{ kind: "vm", replicas: 2 }],
+    events: [
+      ...(["crash", "failover", "shut down the copy", "boot", "wait", "stop corosync"] as const),
+      ...(["back up the roots", "crash", "migrate by hand", "restore config.db"] as const),
+    ],
+  },
   "a guest starts after a power failure that follows its migration": {
     nodes: 2,
     qdevice: "at home",
