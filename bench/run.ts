@@ -19,7 +19,8 @@ const BENCHES: Readonly<Record<string, () => Promise<() => Promise<unknown>>>> =
   thin: async () => (await import("./thin.ts")).benchThin,
   failover: async () => (await import("./failover.ts")).benchFailover,
   restore: async () => (await import("./restore.ts")).benchRestore,
-  idle: async () => (await import("./idle/idle.ts")).benchIdle,
+  idle: async () => (await import("./idle/idle.ts")).benchIdle.bind(undefined, "zfs"),
+  "idle-thin": async () => (await import("./idle/idle.ts")).benchIdle.bind(undefined, "thin"),
   "many-guests": async () => (await import("./many-guests.ts")).benchManyGuests,
   "guest-network": async () => (await import("./guest-network.ts")).benchGuestNetwork,
 };

@@ -1,7 +1,7 @@
 /**
  * What an idle node costs, with 1 and with 100 guests. Only the real Proxmox programs have a pvestatd to compare with:
  *
- *     TAILMOX_LAB_ROOTFS=DIR npm run bench -- idle
+ *     TAILMOX_LAB_ROOTFS=DIR npm run bench -- idle idle-thin
  *
  * TAILMOX_BENCH_LAB=NAME measures a running lab as it is, and TAILMOX_BENCH_SECONDS replaces the 20 minutes.
  */
@@ -11,7 +11,7 @@ import type { HostPlan, LabPlan } from "../../lab/plan.ts";
 import { loadLab } from "../../lab/store.ts";
 import { type Fixture, fixtureOf } from "../../test/scenarios/fixture.ts";
 import { nodesOf } from "../../test/scenarios/guest-lans.ts";
-import { addGuests, startIdleCluster } from "./cluster.ts";
+import { addGuests, type Storage, startIdleCluster } from "./cluster.ts";
 import { countTraffic } from "./traffic.ts";
 import { KEEP_COUNTERS, readUsage, recordStarts, type Start, type Usage } from "./units.ts";
 
@@ -24,14 +24,14 @@ const MEMORY_SAMPLES = 7;
 /** Beside pvestatd, these units do work on behalf of our probes. SSH sessions are in "ssh" or "user". */
 const OTHERS = ["pvestatd", "pve-cluster", "corosync", "tailscaled", "ssh", "user", "dbus", "init"];
 
-export async function benchIdle(): Promise<void> {
+export async function benchIdle(storage: Storage): Promise<void> {
   const running = process.env.TAILMOX_BENCH_LAB;
   if (running) return measure(fixtureOf(await loadLab(running)), `the lab ${running}`);
-  const lab = await startIdleCluster("bench-idle");
+  const lab = await startIdleCluster("bench-idle", storage);
   try {
     await settle(lab);
     await measure(lab, "1 guest");
-    await addGuests(lab);
+    await addGuests(lab, storage);
     await settle(lab);
     await measure(lab, "100 guests");
   } finally {
@@ -65,7 +65,9 @@ async function measureNode(plan: LabPlan, host: HostPlan): Promise<string[]> {
   const [starts, samples] = await Promise.all([recordStarts(plan, host, SECONDS), sampleUsage(host)]);
   const running = samples.flat().filter(({ pssMb }) => pssMb > 0);
   const names = new Set([...running, ...starts].map(({ unit }) => unit));
-  const ours = [...names].filter((name) => name.startsWith("tailmox")).sort();
+  // The run of a job on LVM-thin has a unit with the guest's VMID. Like one of Proxmox's runs, it is no idle cost.
+  const runs = [...names].filter((name) => /^tailmox \d+$/.test(name));
+  const ours = [...names].filter((name) => name.startsWith("tailmox") && !runs.includes(name)).sort();
   const row = (title: string, units = [title]) => {
     const series = (key: Exclude<keyof Usage, "unit">) =>
       samples.map((all) => all.reduce((sum, one) => sum + (units.includes(one.unit) ? one[key] : 0), 0));
@@ -82,6 +84,7 @@ async function measureNode(plan: LabPlan, host: HostPlan): Promise<string[]> {
     formatRow(host.name, ["CPU s", "programs", "PSS MB", "anon MB", "read kB", "write kB"]),
     ...ours.map((unit) => row(unit)),
     row("all of tailmox", ours),
+    ...(runs.length > 0 ? [row("replication runs", runs)] : []),
     ...OTHERS.filter((unit) => names.has(unit)).map((unit) => row(unit)),
     ...ours.flatMap((unit) => listPrograms(unit, starts)),
   ];
