@@ -48,10 +48,12 @@ export async function readGuestFindings(
       snippetsOf(found.guest, configs.cluster.storages).length > 0;
     return canCopy ? withSnippetRepair(cluster, finding, found.guest, found.assessment.node) : finding;
   });
+  const running = facts.members.flatMap(({ guestProcesses = [] }) => guestProcesses);
   const late = nodes.flatMap(({ name, hardware }) => (shells.has(name) && !hardware ? name : []));
   return [
     ...(await Promise.all(findings)),
-    ...disklessFindings(configs, nodes),
+    // A guest that runs on another node has a finding of its own, whose advice comes first.
+    ...disklessFindings(configs, nodes).filter(({ guest }) => !running.some(({ id }) => id === guest)),
     ...(await readUnattachedDisks(cluster, configs, nodes)),
     ...(late.length > 0 ? [unchecked(late)] : []),
   ];
