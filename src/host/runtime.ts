@@ -1,6 +1,7 @@
 /**
  * In a service that runs all year and mostly waits, compiling JavaScript, and collecting garbage on a timer or in several
- * threads, would cost more than the work itself (docs/facts/hosts.md#an-idle-process).
+ * threads, would cost more than the work itself. The small heap keeps garbage from piling up instead
+ * (docs/facts/hosts.md#an-idle-process).
  */
 const OPTIONS = [
   "BUN_JSC_useJIT=0",
@@ -8,6 +9,7 @@ const OPTIONS = [
   "BUN_JSC_useConcurrentGC=0",
   "BUN_JSC_collectionTimerMaxPercentCPU=0.0001",
   "BUN_GC_TIMER_DISABLE=1",
+  "BUN_JSC_largeHeapSize=1048576",
 ];
 
 /** The line for the unit of such a service. */

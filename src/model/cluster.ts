@@ -7,7 +7,7 @@ import { isOnline, noCluster } from "../pve/membership.ts";
 import { type Nodes, openNodes } from "../pve/nodes.ts";
 import { openReplication, type Replication } from "../pve/replication/replication.ts";
 import type { ClusterStatus, Membership } from "../pve/types.ts";
-import { type Inspection, type InspectOptions, inspectCluster } from "./inspection/inspect.ts";
+import type { Inspection, InspectOptions } from "./inspection/inspect.ts";
 import { type LockOptions, withLock } from "./lock.ts";
 import { readMembership } from "./membership.ts";
 import { openState, type State } from "./records/access.ts";
@@ -53,7 +53,8 @@ export function openCluster(here: Host): Cluster {
     },
     sites: () => readSites(here),
     isOnline: (node) => isOnline(here, node),
-    inspect: (options) => inspectCluster(here, options),
+    // This is a quarter of the modules, which the services that run all year would otherwise keep in memory unused.
+    inspect: async (options) => (await import("./inspection/inspect.ts")).inspectCluster(here, options),
     withLock: (purpose, work, options) => withLock(nodes, purpose, work, options),
     corosync: openCorosyncConfig(here),
     guests: openGuests(nodes),

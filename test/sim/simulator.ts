@@ -11,6 +11,8 @@ import { formatState } from "../../src/host/state-file.ts";
 import type { Ask, Ui } from "../../src/host/ui.ts";
 import { DROP_IN_FILES } from "../../src/membership/steps/corosync-drop-in.ts";
 import { type Cluster, openCluster } from "../../src/model/cluster.ts";
+// `cluster.inspect` loads this on demand, and the virtual clock does not wait for a module to be read.
+import "../../src/model/inspection/inspect.ts";
 import { protectionPart } from "../../src/model/parts/protection.ts";
 import { requestPart } from "../../src/model/parts/steps.ts";
 import type { Applied } from "../../src/model/records/applied.ts";
