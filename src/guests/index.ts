@@ -3,8 +3,9 @@
 export { planMigrations } from "./migrate/migrate.ts";
 export { findMigrations, type Migration, type MigrationRequest } from "./migrate/plan.ts";
 export { enableNetwork } from "./network/enable.ts";
-export { networkPart, networkServicePart } from "./network/part.ts";
+export { networkPart } from "./network/part.ts";
 export { switchNetwork } from "./network/switch.ts";
+export { networkServicePart } from "./network/unit.ts";
 export { startPart } from "./no-quorum/part.ts";
 export { replicationPart } from "./replication/auto/part.ts";
 export { type GuestRow, listReplicas } from "./replication/list.ts";

@@ -51,6 +51,12 @@ const RULES: readonly Rule[] = [
     home: ["model/parts/protection.ts"],
   },
   {
+    what: "installing the network service",
+    pattern: /\binstallService\(/,
+    home: ["guests/network/unit.ts"],
+    except: { "guests/network/add-node.ts": "It is a step of the part with which a node adds itself." },
+  },
+  {
     what: "knowing ZFS",
     pattern: /\.zfs\b|\{(?: \w+,)* zfs(?:, \w+)* \}|from "[^"]*\/zfs\//,
     home: ["model/disks/zfs/", "model/disks/disks.ts", "storage/probes.ts"],
@@ -130,6 +136,11 @@ test.each(RULES.map((rule) => [rule.what, rule] as const))("there is one place f
   expect(users.filter((file) => !allowed.some((path) => file.startsWith(path)))).toEqual([]);
   // An exception that is no longer needed must go, and a home without a match means that the pattern is outdated.
   expect(allowed.filter((path) => !users.some((file) => file.startsWith(path)))).toEqual([]);
+});
+
+test("each unit has one installer, which its part and any command share", () => {
+  const count = (code: string) => code.match(/\binstallUnit\(writer, \{\s*files\b/g)?.length ?? 0;
+  expect(sources.filter(({ code }) => count(code) > 1).map(({ file }) => file)).toEqual([]);
 });
 
 /** Strings are matched too, so that a path in one is not taken for a pattern. */

@@ -17,8 +17,6 @@ import { NOTHING_HEARD, readHeard, startListening } from "./learn/listener.ts";
 import { isDisplaced, isRecordOf, type Observation, observe } from "./learn/observe.ts";
 import { type Guest, plugsOf } from "./learn/plugs.ts";
 
-export { stopListening } from "./learn/listener.ts";
-
 export interface Learned {
   readonly node: string;
   readonly seen: readonly Observation[];

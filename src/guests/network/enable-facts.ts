@@ -11,6 +11,7 @@ import { unix } from "../../host/unix-text.ts";
 import type { Cluster } from "../../model/cluster.ts";
 import { dropsTunnel } from "../../model/network/facts.ts";
 import { readIsolatedGuests } from "../../model/network/isolated.ts";
+import { partSteps } from "../../model/parts/steps.ts";
 import { NETWORK_COPY, NETWORK_FILE, type NetworkTable, readNetwork } from "../../model/records/network.ts";
 import { parseFirewall } from "../../pve/firewall.ts";
 import type { Reached } from "../../pve/ssh.ts";
@@ -21,7 +22,7 @@ import { type Learned, learnCards, withLearned } from "./addresses.ts";
 import { readImpact } from "./enable-impact.ts";
 import { type Discovery, discoverLans, type GivenLan, withLans, withLeftOut } from "./lans.ts";
 import { segmentName } from "./learn/devices.ts";
-import { hasService } from "./unit.ts";
+import { networkServicePart } from "./unit.ts";
 
 /**
  * dnsmasq-base has no unit, and installing nftables neither enables nor starts nftables.service, which would flush the
@@ -140,11 +141,11 @@ export async function checkNode(
     return { obstacles: [{ what, fix: "run tailmox doctor on this node" }] };
   }
   const { host } = login;
-  const [tailnet, interfaces = "", program, isServing] = await Promise.all([
+  const [tailnet, interfaces = "", program, serviceSteps] = await Promise.all([
     readTailnet(host),
     host.text("/etc/network/interfaces"),
     programSteps(host).catch(asObstacle),
-    hasService(host),
+    partSteps(networkServicePart, [host]),
   ]);
   const isUp = tailnet.kind === "answers" && tailnet.status.state === "Running";
   const address = isUp ? tailnet.status.self.address : undefined;
@@ -161,8 +162,7 @@ export async function checkNode(
     !Array.isArray(program) && program,
   ].filter((one) => one !== false);
   if (address === undefined || !Array.isArray(program)) return { obstacles };
-  // A service that runs an older binary has to be restarted.
-  const needsService = !isServing || program.length > 0;
+  const needsService = serviceSteps.length > 0;
   const blocksTunnel = await isTunnelFiltered(host, name, isUp && tailnet.prefs.filtersPackets);
   return { node: { name, host, address, programSteps: program, needsService, blocksTunnel }, obstacles };
 }

@@ -6,13 +6,14 @@ import { applySteps, type Step } from "../../host/step.ts";
 import { agreed, type Consent, type Ui } from "../../host/ui.ts";
 import type { Cluster } from "../../model/cluster.ts";
 import { assertSameNodes } from "../../model/membership.ts";
+import { requestPart } from "../../model/parts/steps.ts";
 import { NETWORK_FILE, NETWORK_STATE, type NetworkTable, readNetwork } from "../../model/records/network.ts";
 import { NETWORK_UNIT } from "../../model/records/network-status.ts";
 import { withShownLock } from "../../model/shown-lock.ts";
 import { type EnableFacts, readEnableFacts, withFacts } from "./enable-facts.ts";
 import { describeLans, describeReach, warningsOf } from "./enable-report.ts";
 import type { GivenLan } from "./lans.ts";
-import { installService } from "./unit.ts";
+import { networkServicePart } from "./unit.ts";
 import { untilServing } from "./wait.ts";
 
 interface EnableOptions extends Consent {
@@ -98,10 +99,10 @@ function serviceStep(nodes: EnableFacts["nodes"]): Step {
   return {
     name: "service",
     title: `start ${NETWORK_UNIT} on ${nodes.map(({ name }) => name).join(", ")}`,
-    why: "it adds an isolated bridge for each LAN of another site; the nodes' own network configuration is not edited",
+    why: networkServicePart.why,
     usually: "usually 3 s",
     do: async () => {
-      await Promise.all(nodes.map(({ host }) => installService(host)));
+      await Promise.all(nodes.map(({ host }) => requestPart(networkServicePart, host)));
       return `started on ${counted(nodes.length, "node")}`;
     },
   };

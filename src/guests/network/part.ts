@@ -1,9 +1,8 @@
-/** Makes a node catch up with the network table, and its service with the installed release. */
+/** Makes a node catch up with the network table. unit.ts has the part for its service. */
 
 import type { Host } from "../../host/host.ts";
 import { missingOn } from "../../host/packages.ts";
 import { commandFailed } from "../../host/run.ts";
-import { runsReplacedProgram } from "../../host/running-unit.ts";
 import { runTransient } from "../../host/transient.ts";
 import { isActive, isUnitBusy, unitPath } from "../../host/unit.ts";
 import type { Part, PartContext, PartPlan } from "../../model/parts/part.ts";
@@ -14,23 +13,8 @@ import { NETWORK_UNIT } from "../../model/records/network-status.ts";
 import { addNode } from "./add-node.ts";
 import { uninstallHere } from "./disable.ts";
 import { PACKAGES } from "./enable-facts.ts";
-import { hasCurrentUnits, refreshService } from "./unit.ts";
 
 const NOTHING: PartPlan = { steps: [] };
-
-/** Bridges, gateways and routes outlive a restart of the service, so offsite guests are not interrupted. */
-export const networkServicePart: Part = {
-  id: "network-service",
-  title: "the network service",
-  isLocal: true,
-  async plan({ cluster: { here } }) {
-    // The file of a masked unit is empty.
-    if (!(await here.text(unitPath(NETWORK_UNIT)))) return NOTHING;
-    if ((await hasCurrentUnits(here)) && !(await runsReplacedProgram(here, NETWORK_UNIT))) return NOTHING;
-    const title = `update ${NETWORK_UNIT} to this release`;
-    return { steps: [{ title, do: () => refreshService(here) }] };
-  },
-};
 
 export const networkPart: Part = { id: "guest-network", title: "the guest network", plan };
 

@@ -1,14 +1,16 @@
 /** Installs and removes the network service of a node. */
 
 import { dirname } from "node:path";
-import type { Host, Reader } from "../../host/host.ts";
+import type { Host } from "../../host/host.ts";
 import { PROGRAM } from "../../host/programs.ts";
+import { runsReplacedProgram } from "../../host/running-unit.ts";
 import { FRUGAL_RUNTIME } from "../../host/runtime.ts";
 import { hasFiles, installUnit, isActive, removeUnit, stopUnit, unitFile } from "../../host/unit.ts";
+import type { RequestedPart } from "../../model/parts/part.ts";
 import { NETWORK_COPY } from "../../model/records/network.ts";
 import { NETWORK_STATUS, NETWORK_UNIT } from "../../model/records/network-status.ts";
-import { stopListening } from "./addresses.ts";
 import { removeLayout } from "./kernel/apply.ts";
+import { stopListening } from "./learn/listener.ts";
 import { withdrawRoutes } from "./routes.ts";
 
 /**
@@ -63,30 +65,37 @@ WantedBy=multi-user.target
 `,
 );
 
-/** Whether this release's unit is installed and running. */
-export async function hasService(node: Reader): Promise<boolean> {
-  return (await hasCurrentUnits(node)) && isActive(node, NETWORK_UNIT);
-}
+const FILES = [UNIT, BOOT_UNIT];
 
-export function hasCurrentUnits(node: Reader): Promise<boolean> {
-  return hasFiles(node, [UNIT, BOOT_UNIT]);
-}
+/**
+ * Keeps an installed service at this release, and installs it on request. The node must be in the table by then, and have
+ * the packages. Bridges, gateways and routes outlive a restart, so offsite guests are not interrupted.
+ */
+export const networkServicePart: RequestedPart = {
+  id: "network-service",
+  title: "the network service",
+  isLocal: true,
+  unit: NETWORK_UNIT,
+  why: "it adds an isolated bridge for each LAN of another site; the nodes' own network configuration is not edited",
+  async plan({ cluster: { here }, isRequested }) {
+    if (isRequested && !((await hasFiles(here, FILES)) && (await isActive(here, NETWORK_UNIT))))
+      return { steps: [{ title: `install and start ${NETWORK_UNIT}`, do: () => installService(here) }] };
+    // The file of a masked unit is empty.
+    if (!(await here.text(UNIT.path))) return { steps: [] };
+    if ((await hasFiles(here, FILES)) && !(await runsReplacedProgram(here, NETWORK_UNIT)))
+      return { steps: [] };
+    // A service that the owner has stopped stays stopped.
+    const update = async () => installService(here, { mustRun: await isActive(here, NETWORK_UNIT) });
+    return { steps: [{ title: `update ${NETWORK_UNIT} to this release`, do: update }] };
+  },
+};
 
-/** A service that the owner has stopped stays stopped. */
-export async function refreshService(node: Host): Promise<void> {
-  if (await isActive(node, NETWORK_UNIT)) return installService(node);
-  await node.change({ what: `update ${NETWORK_UNIT}`, undo: "tailmox network disable" }, (writer) =>
-    installUnit(writer, { files: [UNIT, BOOT_UNIT], unlessMasked: [BOOT_UNIT.name] }),
-  );
-}
-
-/** The node must be in the table already, and have tailmox and the packages. A running service is restarted. */
-export async function installService(node: Host): Promise<void> {
+/** With `mustRun`, the service is also enabled, and started or restarted. */
+export async function installService(node: Host, { mustRun = true } = {}): Promise<void> {
   await node.change({ what: `install ${NETWORK_UNIT}`, undo: "tailmox network disable" }, (writer) =>
     installUnit(writer, {
-      files: [UNIT, BOOT_UNIT],
-      enable: [UNIT, BOOT_UNIT],
-      restart: [NETWORK_UNIT],
+      files: FILES,
+      ...(mustRun && { enable: FILES, restart: [NETWORK_UNIT] }),
       unlessMasked: [BOOT_UNIT.name],
     }),
   );

@@ -79,15 +79,16 @@ async function isInstalled(host: Reader): Promise<boolean> {
   return checks.every(Boolean);
 }
 
-function install(host: Host, text: string): Promise<void> {
-  const change = { what: `start ${UNIT}`, undo: `systemctl disable --now ${UNIT}` };
-  const files = [{ path: LAN_FALLBACK_FILE, text }, ...FILES];
-  return host.change(change, (writer) =>
+/** Without `text`, it only updates: the addresses stay, and so does the owner's choice to stop the service. */
+async function install(host: Host, text?: string): Promise<void> {
+  const addresses = text === undefined ? [] : [{ path: LAN_FALLBACK_FILE, text }];
+  const mustRun = text !== undefined || (await isActive(host, UNIT));
+  await host.change({ what: `install ${UNIT}`, undo: `systemctl disable --now ${UNIT}` }, (writer) =>
     installUnit(writer, {
-      files,
-      enable: [SERVICE],
-      flush: [LAN_FALLBACK_FILE],
-      restart: [UNIT],
+      files: [...addresses, ...FILES],
+      enable: text === undefined ? [] : [SERVICE],
+      flush: addresses.map(({ path }) => path),
+      restart: mustRun ? [UNIT] : [],
       unlessMasked: [UNIT],
       failure: commandFailed,
     }),
@@ -105,13 +106,7 @@ export async function lanFallbackUpdate(here: Reader): Promise<Step[]> {
     name: "LAN fallback",
     title: `update ${UNIT}`,
     usually: "usually 2 s",
-    do: async (host) => {
-      const restart = (await isActive(host, UNIT)) ? [UNIT] : [];
-      await host.change({ what: `update ${UNIT}`, undo: "nothing" }, (writer) =>
-        installUnit(writer, { files: FILES, restart, failure: commandFailed }),
-      );
-      return "updated";
-    },
+    do: (host) => install(host).then(() => "updated"),
   };
   return isDue ? [step] : [];
 }

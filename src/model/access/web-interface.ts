@@ -243,18 +243,21 @@ export function scheduleRenewal(spec: { node: string; dnsName: string }): Step {
     why: "it is valid for 90 days",
     usually: "usually 1 s",
     check: (host) => renews(host, spec),
-    do: async (host) => {
-      await host.change({ what: `enable ${TIMER}`, undo: `systemctl disable --now ${TIMER}` }, (writer) =>
-        installUnit(writer, {
-          files,
-          enable: [files[0]],
-          start: [TIMER],
-          failure: (_command, _likely, { stderr }) => notRenewed(stderr.trim()),
-        }),
-      );
-      return "checks daily, renews 30 days before expiry";
-    },
+    do: (host) =>
+      installRenewal(host, files, [files[0]]).then(() => "checks daily, renews 30 days before expiry"),
   };
+}
+
+/** An update names no `timers`, so that one which the owner has stopped stays stopped. */
+function installRenewal(host: Host, files: readonly UnitFile[], timers: readonly UnitFile[]): Promise<void> {
+  return host.change({ what: `install ${TIMER}`, undo: `systemctl disable --now ${TIMER}` }, (writer) =>
+    installUnit(writer, {
+      files,
+      enable: timers,
+      start: timers.map(({ name }) => name),
+      failure: (_command, _likely, { stderr }) => notRenewed(stderr.trim()),
+    }),
+  );
 }
 
 /** Whether the timer is active and its units have the current texts, or the owner has masked one of them. */
@@ -280,10 +283,7 @@ export async function planRenewalUpdate(reader: Reader, node: string): Promise<S
   for (const file of renewalUnits({ node, dnsName })) if (!(await hasFiles(reader, [file]))) files.push(file);
   if (files.length === 0) return [];
   const title = `update ${TIMER} and its services to this release`;
-  const update = async (host: Host) => {
-    await host.change({ what: title, undo: "tailmox undo" }, (writer) => installUnit(writer, { files }));
-    return "updated";
-  };
+  const update = (host: Host) => installRenewal(host, files, []).then(() => "updated");
   return [{ name: "renewal", title, usually: "usually 1 s", do: update }];
 }
 

@@ -1,6 +1,7 @@
 import { afterAll, beforeAll, expect, test } from "bun:test";
-import { learnCards, stopListening, withLearned } from "../../../src/guests/network/addresses.ts";
+import { learnCards, withLearned } from "../../../src/guests/network/addresses.ts";
 import { discoverOn, parseGivenLan } from "../../../src/guests/network/lans.ts";
+import { stopListening } from "../../../src/guests/network/learn/listener.ts";
 import { NETWORK_STATE, type NetworkTable } from "../../../src/model/records/network.ts";
 import { describeLab } from "../../lab-only.ts";
 import {

@@ -1,18 +1,18 @@
 import { expect, test } from "bun:test";
-import { networkPart, networkServicePart } from "../../../../src/guests/network/part.ts";
+import { networkPart } from "../../../../src/guests/network/part.ts";
 import { switchNetwork } from "../../../../src/guests/network/switch.ts";
-import { uninstallNetwork } from "../../../../src/guests/network/unit.ts";
+import { networkServicePart, uninstallNetwork } from "../../../../src/guests/network/unit.ts";
 import { parseState } from "../../../../src/host/state-file.ts";
 import { unitPath } from "../../../../src/host/unit.ts";
 import { NETWORK_FILE, NETWORK_STATE } from "../../../../src/model/records/network.ts";
 import { NETWORK_UNIT } from "../../../../src/model/records/network-status.ts";
 import { isActive, replaceProgram, stopUnit } from "../../../sim/programs/systemd.ts";
 import { type Simulator, simulate } from "../../../sim/simulator.ts";
-import { applyParts, expectIdle } from "../../settings/apply-parts.ts";
+import { applyUnasked, expectIdle } from "../../settings/apply-parts.ts";
 import { editTable, SITES } from "./moving.ts";
 
 const PARTS = [networkServicePart, networkPart];
-const apply = (sim: Simulator) => applyParts(sim, PARTS);
+const apply = (sim: Simulator) => applyUnasked(sim, PARTS);
 const turn = (sim: Simulator, isOn: boolean) =>
   sim.run("pve3", (cluster, ui) => switchNetwork(cluster, isOn, { yes: true, dryRun: false }, ui));
 const serving = (sim: Simulator) => sim.nodes.filter((node) => isActive(node, NETWORK_UNIT)).length;
@@ -57,6 +57,8 @@ it("two new nodes add themselves at once, and a new subnet is reported until it 
   expect([serving(sim), lans(sim)]).toEqual([3, ["pve1,pve3", "pve2"]]);
   await turn(sim, true);
   await apply(sim);
+  // The services follow the table that enable has written.
+  await sim.wait(5_000);
   await expectIdle(sim, PARTS);
 });
 
@@ -105,4 +107,29 @@ it("an update restarts the service and rewrites its unit, but starts none that w
   expect(await apply(sim)).toEqual([]);
   expect(sim.logged(/systemctl (re)?start/)).toEqual([`pve1: systemctl restart ${NETWORK_UNIT}`]);
   expect(sim.node("pve2").read(unitPath(NETWORK_UNIT))).toContain("network --service");
+});
+
+it("enable starts a stopped service, and restarts only one that runs a replaced executable", async (sim) => {
+  replaceProgram(sim.node("pve1"));
+  stopUnit(sim.node("pve2"), NETWORK_UNIT);
+  sim.log.length = 0;
+  await turn(sim, true);
+  expect(sim.logged(/systemctl (re)?start tailmox-network/).sort()).toEqual(
+    ["pve1", "pve2"].map((node) => `${node}: systemctl restart ${NETWORK_UNIT}`),
+  );
+});
+
+it("enable leaves the units of a node with a newer release to that release", async (sim) => {
+  sim.interceptors.push((line) =>
+    /^pve2: .*tailmox --version$/.test(line) ? { stdout: "tailmox 99.0.0\n" } : undefined,
+  );
+  const newer = `${sim.node("pve2").read(unitPath(NETWORK_UNIT))}# newer\n`;
+  sim.node("pve2").write(unitPath(NETWORK_UNIT), newer);
+  await turn(sim, true);
+  expect(sim.node("pve2").read(unitPath(NETWORK_UNIT))).toBe(newer);
+  stopUnit(sim.node("pve2"), NETWORK_UNIT);
+  await turn(sim, true);
+  expect([sim.logged(/^pve2: .*config apply .*--parts=network-service/).length, serving(sim)]).toEqual([
+    1, 3,
+  ]);
 });
