@@ -4,10 +4,10 @@ import { UserError } from "../../errors.ts";
 import { ensureStep, type StepResult } from "../../host/step.ts";
 import type { Cluster } from "../../model/cluster.ts";
 import {
+  editNetwork,
   isOnLan,
   type Lan,
   NETWORK_FILE,
-  NETWORK_STATE,
   type NetworkTable,
   readNetwork,
 } from "../../model/records/network.ts";
@@ -28,10 +28,9 @@ export async function addNode(cluster: Cluster, node: string): Promise<StepResul
   assertDistinct(known, discovery, node);
   const lans = withOwnLans(known.lans, discovery.lans, node);
   const added = lans.flatMap(({ subnet }) => (known.lans.some((lan) => lan.subnet === subnet) ? [] : subnet));
-  const change = { what: `add ${node} to ${NETWORK_FILE}`, undo: "tailmox network disable" };
-  await cluster.state(NETWORK_STATE).update(change, (current) => {
+  await editNetwork(here, `add ${node} to ${NETWORK_FILE}`, (current) => {
     // Another new node may have taken the same number for its LAN.
-    if (!current || current.disabled || !Bun.deepEquals(current.lans, known.lans)) return current;
+    if (!Bun.deepEquals(current.lans, known.lans)) return current;
     const newSubnets = [...new Set([...(current.newSubnets ?? []), ...added])];
     const nodes = { ...current.nodes, [node]: ready.address };
     const noted = withLeftOut(current, discovery, (name) => name === node);

@@ -173,7 +173,7 @@ function dropFromTable(cluster: Cluster, node: string): Promise<void> {
   return cluster.state(NETWORK_STATE).update(change, (table) => withoutService(table, node));
 }
 
-function noQuorum({ name, presentVotes, expectedVotes }: ClusterStatus): UserError {
+export function noQuorum({ name, presentVotes, expectedVotes }: ClusterStatus): UserError {
   return new UserError(
     "E_NETWORK_REFUSED",
     `"${name}" has ${presentVotes} of ${expectedVotes} votes, and no quorum`,

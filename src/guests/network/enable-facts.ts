@@ -20,8 +20,9 @@ import { readTailnet } from "../../tailnet/cli/tailnet.ts";
 import { checkGuestPolicy } from "../../tailnet/policy/on-nodes.ts";
 import { type Learned, learnCards, withLearned } from "./addresses.ts";
 import { readImpact } from "./enable-impact.ts";
-import { type Discovery, discoverLans, type GivenLan, withLans, withLeftOut } from "./lans.ts";
+import { type Discovery, discoverLans, withLans, withLeftOut } from "./lans.ts";
 import { segmentName } from "./learn/devices.ts";
+import type { GivenLan } from "./learn/segments.ts";
 import { networkServicePart } from "./unit.ts";
 
 /**

@@ -12,7 +12,7 @@ import { NETWORK_UNIT } from "../../model/records/network-status.ts";
 import { withShownLock } from "../../model/shown-lock.ts";
 import { type EnableFacts, readEnableFacts, withFacts } from "./enable-facts.ts";
 import { describeLans, describeReach, warningsOf } from "./enable-report.ts";
-import type { GivenLan } from "./lans.ts";
+import type { GivenLan } from "./learn/segments.ts";
 import { networkServicePart } from "./unit.ts";
 import { untilServing } from "./wait.ts";
 

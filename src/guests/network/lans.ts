@@ -25,8 +25,6 @@ import {
 import { isHostOf, partsOf } from "./learn/subnet.ts";
 import { type Member, survey } from "./learn/survey.ts";
 
-export type { GivenLan };
-
 /** A bridge or a VLAN that is in use, and could not be recorded as it is now. */
 interface Skipped extends Obstacle {
   readonly node: string;

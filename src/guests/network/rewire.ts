@@ -29,8 +29,8 @@ import {
 import { changeSettings, type SettingChange } from "../../model/records/adjustments.ts";
 import {
   type Card,
+  editNetwork,
   isOnLan,
-  NETWORK_STATE,
   type NetworkTable,
   readNetwork,
 } from "../../model/records/network.ts";
@@ -72,7 +72,7 @@ export async function recordMoves(
 ): Promise<NetworkTable | undefined> {
   const movingMs = clock.now();
   const ids = moves.map(({ guest }) => guest.id).join(", ");
-  await editTable(cluster, `record that the network cards of ${ids} move`, (table) =>
+  await editNetwork(cluster.here, `record that the network cards of ${ids} move`, (table) =>
     moves.reduce(
       (next, { guest, node, mapped }) =>
         withEntries(next, guest.id, knownCards(table, guest), (card, entry) => {
@@ -139,9 +139,9 @@ export async function settleCards(
   const what = `record where the network cards of guest ${guest.id} are`;
   // The original setting is on record before the file loses it, and until the file has it again.
   const unrecorded = cards.filter((card) => isOffsite(card) && !card.entry?.offsite);
-  await editTable(cluster, what, (current) => withEntries(current, guest.id, unrecorded, settled));
+  await editNetwork(cluster.here, what, (current) => withEntries(current, guest.id, unrecorded, settled));
   await rewire(owner, guest, (current) => wiringOn(table, wired(current), owner.name, mapped));
-  await editTable(cluster, what, (current) => {
+  await editNetwork(cluster.here, what, (current) => {
     const next = withEntries(current, guest.id, knownCards(current, wired(text)), settled);
     // A card that was removed or left out needs no route.
     const isGone = (entry: Card) => entry.guest === guest.id && !cards.some(({ mac }) => mac === entry.mac);
@@ -151,7 +151,7 @@ export async function settleCards(
 
 /** Deletes the table's entries of these cards. Throws E_PVE_WRITE or E_STATE_FILE. */
 export function forgetCards(cluster: Cluster, id: string, keys: readonly string[]): Promise<void> {
-  return editTable(cluster, `forget the addresses of guest ${id}`, (table) => ({
+  return editNetwork(cluster.here, `forget the addresses of guest ${id}`, (table) => ({
     ...table,
     cards: table.cards.filter(({ guest, key }) => guest !== id || !keys.includes(key)),
   }));
@@ -223,21 +223,10 @@ function portOf({ id, tool }: GuestId, key: string, devices: readonly string[]):
 async function replug(owner: Host, guest: GuestId, key: string, value: string): Promise<void> {
   const bridge = bridgeOf(value) ?? "";
   const port = portOf(guest, key, await owner.list("/sys/class/net"));
-  await owner.change({ what: `plug ${key} of guest ${guest.id} into ${bridge}`, undo: UNDO }, (writer) =>
+  const what = `plug ${key} of guest ${guest.id} into ${bridge}`;
+  await owner.change({ what, undo: "see tailmox help guest-network" }, (writer) =>
     runOrThrow(writer, ["ip", "link", "set", "dev", port, "master", bridge], commandFailed(owner)),
   );
-}
-
-const UNDO = "see tailmox help guest-network";
-
-function editTable(
-  cluster: Cluster,
-  what: string,
-  edit: (table: NetworkTable) => NetworkTable,
-): Promise<void> {
-  return cluster
-    .state(NETWORK_STATE)
-    .update({ what, undo: UNDO }, (table) => (table && !table.disabled ? edit(table) : table));
 }
 
 /** `edit` also gets a new entry for a card that has none. If it returns undefined, the table stays as it is. */

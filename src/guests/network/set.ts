@@ -7,10 +7,9 @@ import type { Cluster } from "../../model/cluster.ts";
 import { isIsolated, type KnownCard, knownCards, misplacedCards } from "../../model/guests/wiring.ts";
 import {
   type Card,
+  editNetwork,
   isOnLan,
   type Lan,
-  NETWORK_FILE,
-  NETWORK_STATE,
   type NetworkTable,
   readNetwork,
 } from "../../model/records/network.ts";
@@ -18,6 +17,7 @@ import { withProperty } from "../../pve/guests/config.ts";
 import { type GuestSetup, readSetup } from "../../pve/guests/guest.ts";
 import { listRunning } from "../../pve/membership.ts";
 import { learnCards, withLearned, withNewHome, withUserAddress } from "./addresses.ts";
+import { noQuorum } from "./disable.ts";
 import { objectionTo } from "./learn/decide.ts";
 import { segmentName } from "./learn/devices.ts";
 import { isHostOf } from "./learn/subnet.ts";
@@ -120,7 +120,9 @@ export async function setHome(cluster: Cluster, options: HomeOptions, ui: Ui): P
   await applySteps(cluster.here, steps, ui.progress);
   // A move that follows at once must find the cards in the table, and the service would take up to 30 s.
   const learned = await learnCards(owner, (await readNetwork(cluster.here)) ?? table, { probe: false });
-  await editTable(cluster, (current) => withLearned(current, learned));
+  await editNetwork(cluster.here, `record the cards of ${guest.title}`, (current) =>
+    withLearned(current, learned),
+  );
   return { outcome: "set", warnings };
 }
 
@@ -136,12 +138,7 @@ async function readGuest(cluster: Cluster, id: string): Promise<{ table: Network
       fix: "tailmox network enable",
     });
   }
-  if (!status.quorate) {
-    throw new UserError("E_NETWORK_REFUSED", `"${status.name}" has no quorum`, {
-      likely: "other nodes are powered off or unreachable",
-      fix: "bring more nodes online, then run the same command again",
-    });
-  }
+  if (!status.quorate) throw noQuorum(status);
   return { table, guest: await readSetup(config, id) };
 }
 
@@ -205,18 +202,8 @@ function tableStep(cluster: Cluster, title: string, edit: Edit): Step {
     name: "table",
     title,
     usually: "usually 1 s",
-    do: async () => {
-      await editTable(cluster, edit);
-      return "recorded";
-    },
+    do: () => editNetwork(cluster.here, title, edit).then(() => "recorded"),
   };
-}
-
-function editTable(cluster: Cluster, edit: Edit): Promise<void> {
-  const change = { what: `change a guest's entry in ${NETWORK_FILE}`, undo: "tailmox network set" };
-  return cluster
-    .state(NETWORK_STATE)
-    .update(change, (table) => (table && !table.disabled ? edit(table) : table));
 }
 
 function replugStep(cluster: Cluster, guest: GuestSetup, cards: readonly KnownCard[]): Step {

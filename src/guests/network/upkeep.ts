@@ -6,9 +6,9 @@ import { publicAmong } from "../../ip.ts";
 import type { Cluster } from "../../model/cluster.ts";
 import {
   type Card,
+  editNetwork,
   isOnLan,
   NETWORK_FILE,
-  NETWORK_STATE,
   type NetworkTable,
 } from "../../model/records/network.ts";
 import { hasLostChanges } from "../../model/splits/online.ts";
@@ -153,12 +153,9 @@ export class Upkeep {
 
   /** Writes only if something changes, and never to a table that this node has left meanwhile. */
   private edit(what: string, edit: (table: NetworkTable) => NetworkTable): Promise<void> {
-    const isOurs = (table: NetworkTable) =>
-      !table.disabled && Object.hasOwn(table.nodes, this.cluster.here.name);
-    return this.cluster
-      .state(NETWORK_STATE)
-      .update({ what: `record ${what} in ${NETWORK_FILE}`, undo: "nothing" }, (table) =>
-        table && isOurs(table) ? edit(table) : table,
-      );
+    const { here } = this.cluster;
+    return editNetwork(here, `record ${what} in ${NETWORK_FILE}`, (table) =>
+      Object.hasOwn(table.nodes, here.name) ? edit(table) : table,
+    );
   }
 }

@@ -9,12 +9,13 @@
 
 import { isIPv4 } from "node:net";
 import { z } from "zod";
-import type { Reader } from "../../host/host.ts";
+import type { Host, Reader } from "../../host/host.ts";
 import { line } from "../../host/json.ts";
 import { parseState, type StateFile } from "../../host/state-file.ts";
 import { parsePrefix } from "../../ip.ts";
 import { readPveFile } from "../../pve/files/pve-files.ts";
 import { nodeName } from "../../pve/membership.ts";
+import { openState } from "./access.ts";
 
 export const NETWORK_FILE = "/etc/pve/tailmox-network.json";
 
@@ -123,6 +124,17 @@ export const NETWORK_STATE: StateFile<NetworkTable> = {
 export async function readNetwork(node: Reader): Promise<NetworkTable | undefined> {
   const table = parseState(NETWORK_STATE, await readPveFile(node, NETWORK_FILE));
   return table?.disabled ? undefined : table;
+}
+
+/** Changes the table while the feature is enabled, and otherwise nothing. Throws E_PVE_WRITE or E_STATE_FILE. */
+export function editNetwork(
+  here: Host,
+  what: string,
+  edit: (table: NetworkTable) => NetworkTable,
+): Promise<void> {
+  return openState(here, NETWORK_STATE).update({ what, undo: "see tailmox help guest-network" }, (table) =>
+    table && !table.disabled ? edit(table) : table,
+  );
 }
 
 /** The table after a node has removed its service. A disabled table ends with its last node. */
