@@ -1,6 +1,6 @@
 /** `tailmox config set`, `config unset` and `config apply`. */
 
-import { UserError } from "../errors.ts";
+import { obstacleOf, UserError } from "../errors.ts";
 import { applySteps, type Step } from "../host/step.ts";
 import { agreed, type Consent, type Ui } from "../host/ui.ts";
 import type { Cluster } from "../model/cluster.ts";
@@ -125,13 +125,11 @@ export async function applyNow(
 /** Ends `up`. The other nodes run the step as well, because they may now have a node to replicate to. */
 export async function applyAfterJoin(cluster: Cluster, { progress }: Pick<Ui, "progress">): Promise<void> {
   const phase = progress.phase("Settings", "applying the cluster's settings");
-  try {
+  const error = await obstacleOf(async () => {
     const result = resultOfReports(await applyOnAll(cluster));
     if (typeof result === "string") phase.ok(result);
     else phase.warn(result.warning);
-  } catch (error) {
-    // The join has succeeded, and the timer tries again.
-    if (!(error instanceof UserError) || error.code === "E_INTERRUPTED") throw error;
-    phase.warn(`will be applied later: ${error.message}`);
-  }
+  });
+  // The join has succeeded, and the timer tries again.
+  if (error) phase.warn(`will be applied later: ${error.message}`);
 }

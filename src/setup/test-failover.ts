@@ -10,7 +10,7 @@ import { sendingMs } from "../model/records/initial-syncs.ts";
 import { NO_TEST_TAG, newestResults, TESTS_STATE } from "../model/records/scheduled-tests.ts";
 import { REPLICATE_RATE, REPLICATE_WINDOW } from "../model/settings/keys.ts";
 import { siteWith } from "../model/sites/sites.ts";
-import { tagsOf } from "../pve/guests/config.ts";
+import { hasTag } from "../pve/guests/config.ts";
 import { isMeantToRun } from "../pve/guests/guest.ts";
 import { slowestRate } from "./replication.ts";
 import { type Facts, type Protected, readFacts, type Setup, type Stage } from "./stage.ts";
@@ -80,8 +80,7 @@ function named(guests: readonly Protected[]): string {
 /** A failover starts the guests that start at boot. If there are none, a test of the others is still worth having. */
 function sortOut(all: readonly Protected[]): Record<"ready" | "syncing", Protected[]> {
   const allowed = all.filter(
-    ({ setup, protection }) =>
-      !protection.onlyByName && !tagsOf(setup).some((tag) => tag.toLowerCase() === NO_TEST_TAG),
+    ({ setup, protection }) => !protection.onlyByName && !hasTag(setup, NO_TEST_TAG),
   );
   const atBoot = allowed.filter(({ setup }) => isMeantToRun(setup));
   const chosen = atBoot.length > 0 ? atBoot : allowed;

@@ -69,7 +69,7 @@ async function hasMissedItsStart(cluster: Cluster, guest: Instance): Promise<boo
 async function writeConfig(cluster: Cluster, { id }: DiscardedChanges, dispute: Dispute) {
   const { current } = dispute;
   const { winner, text, conflict } = resolveDispute(dispute);
-  if (conflict) await saveConflict(cluster, { id, ...conflict });
+  if (conflict) await saveConflict(cluster.here, { id, ...conflict });
   if (!winner || text === undefined) return;
   const replace = (now: string | undefined) => {
     if (now !== current?.text) throw new Error(`the configuration of ${winner.title} has just changed`);

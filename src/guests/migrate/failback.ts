@@ -176,7 +176,7 @@ function endAdjustments({ here }: Cluster, guest: GuestSetup): Promise<void> {
 }
 
 /** The list of guests may lag behind the migration, so the configuration is read where it must be by now. */
-function viewFrom(node: PveNode, config: ClusterConfig, id: string): ClusterConfig {
+export function viewFrom(node: PveNode, config: ClusterConfig, id: string): ClusterConfig {
   return { ...config, here: node, homes: new Map([[id, node.name]]) };
 }
 

@@ -17,6 +17,7 @@ import { datasetIn, isAvailableOn, isShared, ownerOfVolume, storageOf } from "..
 import { holdsDisksOf, replicaStorage, snapshotsOf } from "../../pve/guests/storage-on-node.ts";
 import type { ClusterConfig, PveNode } from "../../pve/nodes.ts";
 import { withSafeRate } from "../replication/plan.ts";
+import { viewFrom } from "./failback.ts";
 import { refusal, refuseAll } from "./refusals.ts";
 
 export interface Route {
@@ -128,10 +129,7 @@ export async function planCopyBack(
       .flatMap(({ volid }) => datasetIn(config.storages, volid) ?? []);
     const route: Route = {
       ...{ config, origins, source: target, target: source, limitMbit: copy.limitMbit },
-      guest: await readSetup(
-        { ...config, here: target, homes: new Map([[guest.id, target.name]]) },
-        guest.id,
-      ),
+      guest: await readSetup(viewFrom(target, config, guest.id), guest.id),
       whyNotLive: () => "it is stopped",
     };
     return await planFullCopy(route, copy.reason, synced);

@@ -10,7 +10,7 @@ import type { Part, PartStep } from "../../model/parts/part.ts";
 import type { Problem } from "../../model/problem.ts";
 import { START_TAG, START_UNIT, UNFIT_PROBLEM, WAIT_TAG } from "../../model/records/no-quorum.ts";
 import { START_WITHOUT_QUORUM, type StartMode } from "../../model/settings/keys.ts";
-import { tagsOf } from "../../pve/guests/config.ts";
+import { hasTag } from "../../pve/guests/config.ts";
 import type { GuestSetup } from "../../pve/guests/guest.ts";
 import { QUORUM_WAIT_MS, readNeeded } from "./boot-order.ts";
 import { CHECKED_FILE, readFingerprint, unfitError } from "./fit.ts";
@@ -84,9 +84,7 @@ function unfitProblem(node: string, reason: string): Problem {
 }
 
 function taggedInVain(mode: StartMode, guest: GuestSetup): Problem[] {
-  const obstacles = tagsOf(guest).some((tag) => tag.toLowerCase() === START_TAG)
-    ? whyNotCovered(mode, guest)
-    : [];
+  const obstacles = hasTag(guest, START_TAG) ? whyNotCovered(mode, guest) : [];
   if (obstacles.length === 0) return [];
   return [
     {

@@ -8,7 +8,7 @@ import {
   TESTS_STATE,
   type TestResult,
 } from "../../model/records/scheduled-tests.ts";
-import { tagsOf } from "../../pve/guests/config.ts";
+import { hasTag } from "../../pve/guests/config.ts";
 import { type GuestSetup, isMeantToRun } from "../../pve/guests/guest.ts";
 import { onlineNames } from "../../pve/membership.ts";
 import type { PveNode } from "../../pve/nodes.ts";
@@ -43,7 +43,7 @@ export function editTests(
 }
 
 export function isWanted(guest: GuestSetup): boolean {
-  return isMeantToRun(guest) && !tagsOf(guest).some((tag) => tag.toLowerCase() === NO_TEST_TAG);
+  return isMeantToRun(guest) && !hasTag(guest, NO_TEST_TAG);
 }
 
 /** The next round counts from now, so any number of missed times gives one round. */

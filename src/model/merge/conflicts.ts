@@ -38,12 +38,14 @@ interface Duplicate {
  * content, so that the nodes of a side save it only once.
  */
 export async function saveConflict(
-  { here }: { readonly here: Host },
+  here: Host,
   { id: period, nodes, path, text, why, duplicate }: NewConflict,
 ): Promise<void> {
-  const id = `${basename(path)
-    .replace(/^\W|[^\w.-]/g, "_")
-    .slice(0, 40)}-${digestOf(path, text).slice(0, 6)}`;
+  const name = basename(path).replace(/^\W|[^\w.-]/g, "_");
+  const digest = createHash("sha256")
+    .update(JSON.stringify([path, text]))
+    .digest("hex");
+  const id = `${name.slice(0, 40)}-${digest.slice(0, 6)}`;
   const isSaved = (one: Conflict) => one.id === id;
   const saved = await readConflicts(here);
   const first = duplicate && saved.find((one) => one.duplicate && one.path === path);
@@ -122,15 +124,8 @@ export async function readConflicts(reader: Reader): Promise<Conflict[]> {
 
 /**
  * Whether a second guest has this VMID, and waits for a free one. Its process and its disks are not stale copies of the
- * guest in /etc/pve, and must be left alone. With `node`, only a second guest on that node counts.
+ * guest in /etc/pve, and must be left alone.
  */
-export async function hasConflict(reader: Reader, vmid: string, node?: string): Promise<boolean> {
-  return (await readConflicts(reader)).some(({ path, duplicate }) => {
-    const guest = guestOf(path);
-    return duplicate !== undefined && guest?.id === vmid && (node ?? guest.node) === guest.node;
-  });
-}
-
-function digestOf(...parts: readonly (string | undefined)[]): string {
-  return createHash("sha256").update(JSON.stringify(parts)).digest("hex").slice(0, 12);
+export async function hasConflict(reader: Reader, vmid: string): Promise<boolean> {
+  return (await readConflicts(reader)).some(({ path, duplicate }) => duplicate && guestOf(path)?.id === vmid);
 }

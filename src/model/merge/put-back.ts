@@ -45,7 +45,7 @@ async function applyMerge(
       replaces: base.get(path),
       jobs: await jobsOnto(here, path, references),
     };
-    if (why) await saveConflict({ here }, { id, nodes, path, text: lost, why, duplicate });
+    if (why) await saveConflict(here, { id, nodes, path, text: lost, why, duplicate });
     if (duplicate) await pauseJobs(openCluster(here), [duplicate]);
     const outcome = { isWritten: text !== current, hasConflict: why !== undefined };
     if (text === current) return outcome;

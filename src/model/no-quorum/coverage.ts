@@ -1,6 +1,6 @@
 /** Decides which guests start without quorum. Such a guest is "covered" by the setting start-without-quorum. */
 
-import { isImage, isSet, tagsOf, volumesOf } from "../../pve/guests/config.ts";
+import { hasTag, isImage, isSet, tagsOf, volumesOf } from "../../pve/guests/config.ts";
 import { type GuestSetup, haServiceId } from "../../pve/guests/guest.ts";
 import { START_TAG, WAIT_TAG } from "../records/no-quorum.ts";
 import type { StartMode } from "../settings/keys.ts";
@@ -30,9 +30,7 @@ export function whyNotCovered(mode: StartMode | undefined, guest: StartFacts): S
 
 export function whyNotChosen(mode: StartMode = "off", guest: StartFacts): StartObstacle[] {
   const { id, tool } = guest;
-  const tags = tagsOf(guest);
-  const has = (tag: string) => tags.some((one) => one.toLowerCase() === tag);
-  const others = tags.filter(
+  const others = tagsOf(guest).filter(
     (tag) => ![START_TAG, WAIT_TAG].includes(tag.toLowerCase()) && /^[\w+.-]+$/.test(tag),
   );
   const retag = `${tool} set ${id} --tags ${[...others, START_TAG].join(",")}`;
@@ -41,8 +39,8 @@ export function whyNotChosen(mode: StartMode = "off", guest: StartFacts): StartO
     found.push({ why: "start-without-quorum is off", fix: "tailmox config set start-without-quorum all" });
   if (!isSet(guest, "onboot"))
     found.push({ why: "it is not set to start at boot", fix: `${tool} set ${id} --onboot 1` });
-  if (has(WAIT_TAG)) found.push({ why: `it has the tag ${WAIT_TAG}`, fix: retag });
-  else if (mode === "tagged" && !has(START_TAG))
+  if (hasTag(guest, WAIT_TAG)) found.push({ why: `it has the tag ${WAIT_TAG}`, fix: retag });
+  else if (mode === "tagged" && !hasTag(guest, START_TAG))
     found.push({ why: `it lacks the tag ${START_TAG}`, fix: retag });
   return found;
 }

@@ -9,7 +9,7 @@
 
 import { UserError } from "../../errors.ts";
 import type { Host, Reader } from "../../host/host.ts";
-import { tagsOf } from "../../pve/guests/config.ts";
+import { hasTag } from "../../pve/guests/config.ts";
 import type { GuestSetup } from "../../pve/guests/guest.ts";
 import { haveSameMarks, marksOf } from "../../pve/guests/identity.ts";
 import type { ReplicationJob } from "../../pve/replication/jobs.ts";
@@ -138,7 +138,7 @@ export function predecessorOf(lost: readonly LostJob[], target: string, settings
 export const NO_REPLICA_TAG = "tailmox-no-replica";
 
 export function hasNoReplicaTag(guest: Pick<GuestSetup, "settings">): boolean {
-  return tagsOf(guest).some((tag) => tag.toLowerCase() === NO_REPLICA_TAG);
+  return hasTag(guest, NO_REPLICA_TAG);
 }
 
 /** Throws E_TAKEOVER if the records of failovers cannot be used. */

@@ -21,7 +21,7 @@ import {
   singleVoteIn,
 } from "../../pve/corosync/ignore-qdevice.ts";
 import { readQuorum } from "../../pve/corosync/runtime.ts";
-import { tagsOf } from "../../pve/guests/config.ts";
+import { hasTag } from "../../pve/guests/config.ts";
 import type { GuestSetup } from "../../pve/guests/guest.ts";
 import { expectVotes } from "../../pve/pvecm.ts";
 import { primaryOf } from "../../pve/quorum.ts";
@@ -167,9 +167,7 @@ export function primaryRisks(
   const primary = missingPrimary(partition);
   if (primary === undefined || acceptRisks.includes("second-start")) return [];
   const endangered = guests.filter(
-    (guest) =>
-      guest.disks.some(({ isShared }) => isShared) ||
-      tagsOf(guest).some((tag) => tag.toLowerCase() === WAIT_TAG),
+    (guest) => guest.disks.some(({ isShared }) => isShared) || hasTag(guest, WAIT_TAG),
   );
   if (endangered.length === 0) return [];
   const named = formatGuests([...new Set(endangered.map(({ id }) => id))]);

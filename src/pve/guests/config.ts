@@ -92,6 +92,11 @@ export function tagsOf({ settings }: Pick<GuestConfig, "settings">): string[] {
   return settings.get("tags")?.match(unix(/[^;,\s]+/g)) ?? [];
 }
 
+/** `tag` is in lower case, and the guest's may be in any. */
+export function hasTag(guest: Pick<GuestConfig, "settings">, tag: string): boolean {
+  return tagsOf(guest).some((one) => one.toLowerCase() === tag);
+}
+
 /** Reads `startup: order=2,up=30,down=60`. Guests without an order start last. */
 export function startupOf({ settings }: Pick<GuestConfig, "settings">) {
   const text = settings.get("startup") ?? "";

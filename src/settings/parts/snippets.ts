@@ -10,6 +10,7 @@ import {
   replicaTargets,
   transfersOf,
 } from "../../model/replicas/snippets.ts";
+import { onlineNode } from "../../model/splits/online.ts";
 
 /** A file that cannot be copied is not a problem of this part, because `doctor` reports what a replica lacks. */
 export const snippetsPart: Part = {
@@ -21,12 +22,11 @@ export const snippetsPart: Part = {
     const plans = [...byTarget].map(async ([name, targets]) => {
       const pathsOf = (some: typeof targets) => transfersOf(config, some).map(({ path }) => path);
       const paths = pathsOf(targets);
-      if (paths.length === 0 || !(await cluster.isOnline(name))) return [];
-      const reached = await cluster.tryNode(name);
-      if (reached.kind !== "host") return [];
+      const target = paths.length > 0 && (await onlineNode(cluster, name));
+      if (!target) return [];
       const [own, there] = await Promise.all([
         fingerprints(cluster.here, paths),
-        fingerprints(reached.host, paths),
+        fingerprints(target, paths),
       ]);
       const differs = (path: string) => own(path) === "" || own(path) !== there(path);
       const outdated = targets.filter((one) => pathsOf([one]).some(differs));

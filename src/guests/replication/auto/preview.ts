@@ -15,6 +15,7 @@ import {
   REPLICATE_THIN,
 } from "../../../model/settings/keys.ts";
 import type { Settings } from "../../../model/settings/settings.ts";
+import { onlineNode } from "../../../model/splits/online.ts";
 import { offloadWarnings } from "../../../tailnet/cli/offload.ts";
 import { describeTransfer, type PlannedSync, syncNotes } from "../plan.ts";
 import { isWanted, placeReplicas, RATE_ADVICE } from "./place.ts";
@@ -59,13 +60,13 @@ export async function previewAuto(cluster: Cluster, settings: Settings, before: 
   const skipped: Skipped[] = [];
   const senders: Host[] = [];
   for (const [home, own] of Map.groupBy(view.config.homes, ([, node]) => node)) {
-    const reached = (await cluster.isOnline(home)) ? await cluster.tryNode(home) : undefined;
-    if (reached?.kind !== "host") {
+    const source = await onlineNode(cluster, home);
+    if (!source) {
       skipped.push(...own.map(([guest]) => ({ guest, why: `${home} is unreachable, and catches up later` })));
       continue;
     }
-    senders.push(reached.host);
-    const survey = await surveyNode(view, reached.host, home);
+    senders.push(source);
+    const survey = await surveyNode(view, source, home);
     const placement = await placeReplicas(cluster, view, survey, targets);
     planned.push(...placement.planned);
     for (const one of survey.guests) {

@@ -11,6 +11,7 @@ import type { Obstacle } from "../../../model/placement/assessment.ts";
 import { type NodeFacts, readNodeFacts } from "../../../model/placement/node-facts.ts";
 import type { InitialSync } from "../../../model/records/initial-syncs.ts";
 import { isSameSite } from "../../../model/sites/sites.ts";
+import { onlineNode } from "../../../model/splits/online.ts";
 import { type FillLimit, freeUpAdvice, roomAfter, type SpaceNeed } from "../../../model/storages/space.ts";
 import { parseSections } from "../../../pve/files/section-file.ts";
 import { isSet } from "../../../pve/guests/config.ts";
@@ -87,8 +88,8 @@ export class Target {
   private readQueued(): Promise<InitialSync[]> {
     const { cluster, name } = this;
     const read = async (source: string) => {
-      const reached = source !== name && (await cluster.isOnline(source)) && (await cluster.tryNode(source));
-      return reached && reached.kind === "host" ? readQueue(reached.host) : [];
+      const node = source !== name && (await onlineNode(cluster, source));
+      return node ? readQueue(node) : [];
     };
     this.queued ??= Promise.all([...this.view.config.members.keys()].map(read)).then((queues) =>
       queues.flat().filter(({ target }) => target === name),

@@ -2,7 +2,7 @@
 
 import { hasIndependentSnapshots } from "../../../model/disks/names.ts";
 import { moveAdvice, moveToThinAdvice } from "../../../model/storages/unreplicable.ts";
-import { isImage, isReplicated, isSet, systemDiskOf, tagsOf, volumesOf } from "../../../pve/guests/config.ts";
+import { hasTag, isImage, isReplicated, isSet, systemDiskOf, volumesOf } from "../../../pve/guests/config.ts";
 import type { GuestSetup } from "../../../pve/guests/guest.ts";
 import { type GuestSnapshot, NO_POINTS_TAG } from "../../../pve/guests/snapshots.ts";
 import { ownerOfVolume } from "../../../pve/guests/storage.ts";
@@ -18,7 +18,7 @@ export function wantsPoints(guest: GuestSetup): boolean {
   return (
     Number(guest.id) < FIRST_TEMPORARY_VMID &&
     !isSet(guest, "template") &&
-    !tagsOf(guest).some((tag) => tag.toLowerCase() === NO_POINTS_TAG) &&
+    !hasTag(guest, NO_POINTS_TAG) &&
     attachedTo(guest).length > 0
   );
 }

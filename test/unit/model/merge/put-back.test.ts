@@ -117,7 +117,7 @@ test("a later period updates a guest that waits for a VMID, and gives nothing to
       "cores: 2\n",
     ]);
     expect([read(sim, vm("pve1")), read(sim, "replication.cfg") ?? ""]).toEqual(["cores: 8\n", ""]);
-    expect(await sim.run("pve1", ({ here }) => hasConflict(here, "100", "pve2"))).toBe(true);
+    expect(await sim.run("pve1", ({ here }) => hasConflict(here, "100"))).toBe(true);
   }));
 
 test("a new guest that has been put back and migrated is not taken for a second one", () =>
