@@ -68,17 +68,9 @@ export type TestOptions = FailoverOptions & CloneOptions;
 
 /**
  * Boots a clone of each replica or backup on the node where a failover would start the guest, one at a time, and deletes it
- * again. Returns undefined for a dry run.
+ * again. `lost` are the nodes that fail together, and `options.node` is their name in messages. Returns a report for each,
+ * or undefined for a dry run.
  */
-export async function testFailover(
-  cluster: Cluster,
-  options: TestOptions,
-  ui: Ui,
-): Promise<TestFailover | undefined> {
-  return (await testFailovers(cluster, options, [options.node], ui))?.[0];
-}
-
-/** The same for nodes that fail together, with a report for each. `options.node` is their name in messages. */
 export async function testFailovers(
   cluster: Cluster,
   options: TestOptions,

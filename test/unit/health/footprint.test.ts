@@ -1,5 +1,4 @@
 import { expect, test } from "bun:test";
-import { testFailover } from "../../../src/guests/test-failover/test-failover.ts";
 import { deleteSavedData } from "../../../src/guests/unreplicated/saved-data.ts";
 import { diagnoseCluster } from "../../../src/health/doctor.ts";
 import { footprintLines, readFootprint } from "../../../src/health/footprint.ts";
@@ -10,6 +9,7 @@ import { POOL, takeSnapshot } from "../../sim/programs/zfs.ts";
 import { type Simulator, simulate, type Work } from "../../sim/simulator.ts";
 import { parse } from "../cli/parse.ts";
 import { before, failing, OPTIONS } from "../guests/failover/on-simulator.ts";
+import { testFailover } from "../guests/failover/test-one-node.ts";
 import { bringBack, failOverFrom } from "../guests/migrate/failed-over.ts";
 import { DISK, remove, replicate, until, writeOnTarget } from "../guests/replication/simulated.ts";
 import { addOldGuest, destroy } from "../guests/restore/deleted-guests.ts";

@@ -1,6 +1,5 @@
 import { describe, expect, test } from "bun:test";
 import type { FailoverOptions } from "../../../../src/guests/failover/failover.ts";
-import { testFailover } from "../../../../src/guests/test-failover/test-failover.ts";
 import { ADJUSTMENTS_FILE } from "../../../../src/model/records/adjustments.ts";
 import { FAILOVERS_FILE } from "../../../../src/model/records/failover-format.ts";
 import { parseGuestConfig } from "../../../../src/pve/guests/config.ts";
@@ -18,6 +17,7 @@ import {
   OPTIONS,
   user,
 } from "./on-simulator.ts";
+import { testFailover } from "./test-one-node.ts";
 
 const DISK = `${POOL}/vm-100-disk-0`;
 const RISK = { acceptRisks: ["missing-data"] };

@@ -1,9 +1,9 @@
 import { expect } from "bun:test";
 import type { FailoverOptions } from "../../../../src/guests/failover/failover.ts";
-import { testFailover } from "../../../../src/guests/test-failover/test-failover.ts";
 import { addBackupStorage, addThinGuest, backUp, RESTORE_MS } from "../../../sim/programs/backups.ts";
 import type { Simulator, Work } from "../../../sim/simulator.ts";
 import { before, OPTIONS } from "./on-simulator.ts";
+import { testFailover } from "./test-one-node.ts";
 
 export const LAYOUT = { nodes: 2, qdevice: true };
 export const FIREWALL = "/etc/pve/firewall/100.fw";

@@ -1,11 +1,11 @@
 import { describe, expect, test } from "bun:test";
-import { testFailover } from "../../../../src/guests/test-failover/test-failover.ts";
 import type { Ui } from "../../../../src/host/ui.ts";
 import type { Cluster } from "../../../../src/model/cluster.ts";
 import { cloneConfig } from "../../../../src/model/versions/clone-config.ts";
 import { parseGuestConfig } from "../../../../src/pve/guests/config.ts";
 import { killAtEachChange, type Simulator, simulate } from "../../../sim/simulator.ts";
 import { before, disabledJobs, expectRefusal, failing, OPTIONS } from "./on-simulator.ts";
+import { testFailover } from "./test-one-node.ts";
 
 const rehearse =
   (options: object = {}) =>

@@ -1,9 +1,9 @@
 import { describe, expect, test } from "bun:test";
-import { testFailover } from "../../../../src/guests/test-failover/test-failover.ts";
 import { type Simulator, simulate } from "../../../sim/simulator.ts";
 import { addThinStorage, createLv, lvsOn } from "../../../sim/thin-pools.ts";
 import { failback } from "../failback/simulated.ts";
 import { errorOf, OPTIONS } from "../failover/on-simulator.ts";
+import { testFailover } from "../failover/test-one-node.ts";
 import { replicate, untilSynced } from "../replication/simulated.ts";
 import { byHand, dataOf, pointsOf, restoring } from "../restore/with-points.ts";
 import { bringBack, configOf, failOverFrom } from "./failed-over.ts";

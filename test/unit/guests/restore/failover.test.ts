@@ -1,9 +1,9 @@
 import { expect, test } from "bun:test";
-import { testFailover } from "../../../../src/guests/test-failover/test-failover.ts";
 import { snapshotNames } from "../../../../src/pve/guests/config.ts";
 import { killAtSomeChanges } from "../../../sim/simulator.ts";
 import { failback } from "../failback/simulated.ts";
 import { before, failover, OPTIONS, records } from "../failover/on-simulator.ts";
+import { testFailover } from "../failover/test-one-node.ts";
 import {
   addHistory,
   byHand,

@@ -2,7 +2,6 @@ import { expect, test } from "bun:test";
 import { failOver } from "../../../../src/guests/failover/failover.ts";
 import { testFailoverPart } from "../../../../src/guests/index.ts";
 import { deleteLeftovers } from "../../../../src/guests/scheduled-tests/leftovers.ts";
-import { testFailover } from "../../../../src/guests/test-failover/test-failover.ts";
 import { metricsOf } from "../../../../src/health/monitor/metrics.ts";
 import { viewOf } from "../../../../src/health/monitor/sampler.ts";
 import { readStatus } from "../../../../src/health/overview.ts";
@@ -20,6 +19,7 @@ import { stopUnit } from "../../../sim/programs/systemd.ts";
 import { type Simulator, simulate } from "../../../sim/simulator.ts";
 import { eventsOf, journalOf } from "../../../sim/unattended.ts";
 import { before, failing, OPTIONS } from "../failover/on-simulator.ts";
+import { testFailover } from "../failover/test-one-node.ts";
 
 const DAY_MS = 86_400_000;
 const CONFIG = "/etc/pve/nodes/pve1/qemu-server/100.conf";

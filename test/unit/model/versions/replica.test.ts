@@ -1,12 +1,12 @@
 /* The replica is the newest sync that has reached all disks, whichever command uses it. */
 
 import { expect, test } from "bun:test";
-import { testFailover } from "../../../../src/guests/test-failover/test-failover.ts";
 import { fillPool } from "../../../sim/pool-space.ts";
 import { POOL, volumeOn } from "../../../sim/programs/zfs.ts";
 import { killAtSomeChanges, type Simulator } from "../../../sim/simulator.ts";
 import { failback } from "../../guests/failback/simulated.ts";
 import { before, errorOf, failing, failover, OPTIONS } from "../../guests/failover/on-simulator.ts";
+import { testFailover } from "../../guests/failover/test-one-node.ts";
 import {
   dataOf,
   expectAt,

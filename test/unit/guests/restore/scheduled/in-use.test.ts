@@ -1,6 +1,5 @@
 import { expect, test } from "bun:test";
 import { readLeftPoints } from "../../../../../src/guests/index.ts";
-import { testFailover } from "../../../../../src/guests/test-failover/test-failover.ts";
 import { diagnoseCluster } from "../../../../../src/health/doctor.ts";
 import { RESTORE_POINTS } from "../../../../../src/model/settings/keys.ts";
 import { pointSnapshot } from "../../../../../src/storage/zfs/names.ts";
@@ -9,6 +8,7 @@ import { POOL } from "../../../../sim/programs/zfs.ts";
 import { killAtSomeChanges, type Simulator, simulate } from "../../../../sim/simulator.ts";
 import { failback } from "../../failback/simulated.ts";
 import { before, expectRefusal, failover, OPTIONS } from "../../failover/on-simulator.ts";
+import { testFailover } from "../../failover/test-one-node.ts";
 import { dataOf, expectAt, namesOf, configOf as parsed, restoring } from "../with-points.ts";
 import {
   byHand,

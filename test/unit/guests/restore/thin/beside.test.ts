@@ -1,10 +1,10 @@
 import { expect, test } from "bun:test";
-import { testFailover } from "../../../../../src/guests/test-failover/test-failover.ts";
 import { showSavedData } from "../../../../../src/guests/unreplicated/saved-data.ts";
 import { footprintLines, readFootprint } from "../../../../../src/health/footprint.ts";
 import { KEEP_DELETED } from "../../../../../src/model/settings/keys.ts";
 import { killAtSomeChanges, type Simulator } from "../../../../sim/simulator.ts";
 import { errorOf, failing, failover, OPTIONS, records } from "../../failover/on-simulator.ts";
+import { testFailover } from "../../failover/test-one-node.ts";
 import { destroy } from "../deleted-guests.ts";
 import { DAY_MS, set, skip, timer } from "../scheduled/on-simulator.ts";
 import { byHand, configOf, dataOf, restoring } from "../with-points.ts";
