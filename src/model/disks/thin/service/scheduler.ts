@@ -4,6 +4,7 @@ import { obstacleOf, reasonOf } from "../../../../errors.ts";
 import { clock } from "../../../../host/clock.ts";
 import { THIN_JOBS_FILE } from "../../../../pve/files/job-files.ts";
 import { readMembers } from "../../../../pve/membership.ts";
+import type { ClusterConfig } from "../../../../pve/nodes.ts";
 import { isSameReplica, jobsOf, kindOfJob, type ReplicationJob } from "../../../../pve/replication/jobs.ts";
 import { nextRunMs } from "../../../../pve/replication/schedule.ts";
 import { isSyncing, startRun } from "../../../../pve/replication/thin-jobs.ts";
@@ -15,6 +16,8 @@ import { hasCurrentFiles, untilMembershipChanges } from "../../../splits/current
 import { applyFate, dropOrphanedSyncs, fateOf, forgetRuns } from "./follow.ts";
 
 const MINUTE_MS = 60_000;
+/** The guests are also read this often if no watched file shows a change. */
+const REREAD_MS = 20 * MINUTE_MS;
 
 export class Scheduler {
   /** A run that has given way, or was killed, leaves its job due. This keeps it from starting again at once. */
@@ -23,6 +26,8 @@ export class Scheduler {
   /** The jobs that there were at the last search for snapshots without one. */
   private sweptJobs: string | undefined;
   private version: string | undefined;
+  /** When every job was last found to match its guest. */
+  private matched: { readonly version: string | undefined; readonly atMs: number } | undefined;
 
   constructor(private readonly cluster: Cluster) {}
 
@@ -55,12 +60,7 @@ export class Scheduler {
     const states = await this.readStates();
     const [config, members] = await Promise.all([cluster.config(), readMembers(here)]);
     const jobs = jobsOf(config).filter(({ kind, source }) => kind === "thin" && source === here.name);
-    const chores: (() => Promise<void>)[] = [];
-    for (const job of config.jobs.filter(({ id }) => kindOfJob(id) === "thin")) {
-      const fate = await fateOf(config, job, false);
-      if (fate.kind !== "unchanged" && fate.kind !== "unsettled")
-        chores.push(() => applyFate(cluster, job, fate));
-    }
+    const chores = await this.followGuests(cluster, config);
     for (const state of states)
       if (!jobs.some((job) => isSameReplica(job, state))) chores.push(() => forgetRuns(config, state));
     const ids = config.jobs.map(({ id }) => id).join();
@@ -83,6 +83,23 @@ export class Scheduler {
       .flatMap(({ job, ms }) => (ms <= clock.now() ? job : []))
       .sort((a, b) => order(a) - order(b));
     return { chores, due, nextMs: Math.min(...times.map(({ ms }) => ms)) };
+  }
+
+  /** Reading every guest is most of a round's work. .vmlist changes whenever a guest's configuration is written. */
+  private async followGuests(cluster: Cluster, config: ClusterConfig): Promise<(() => Promise<void>)[]> {
+    const { matched, version } = this;
+    if (matched && matched.version === version && clock.monotonic() - matched.atMs < REREAD_MS) return [];
+    this.matched = undefined;
+    const chores: (() => Promise<void>)[] = [];
+    let isMatched = true;
+    for (const job of config.jobs.filter(({ id }) => kindOfJob(id) === "thin")) {
+      const fate = await fateOf(config, job, false);
+      if (fate.kind === "unchanged") continue;
+      isMatched = false;
+      if (fate.kind !== "unsettled") chores.push(() => applyFate(cluster, job, fate));
+    }
+    if (isMatched) this.matched = { version, atMs: clock.monotonic() };
+    return chores;
   }
 
   private async readStates() {

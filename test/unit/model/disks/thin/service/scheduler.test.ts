@@ -1,4 +1,4 @@
-import { expect, test } from "bun:test";
+import { expect, spyOn, test } from "bun:test";
 import { listReplicas } from "../../../../../../src/guests/index.ts";
 import { leaveCluster } from "../../../../../../src/membership/leave/leave.ts";
 import { mergeFile } from "../../../../../../src/model/merge/merge-file.ts";
@@ -41,6 +41,17 @@ test("between runs, the service and the timer run no LVM program but dmsetup", (
     expect(lines.filter((line) => !/: dmsetup (?:status|info)/.test(line))).toEqual([]);
     await sim.applySettings();
     expect(lines.filter((line) => /\blvs\b/.test(line))).toEqual([]);
+  }));
+
+test("between runs, the service reads a guest's configuration only after it has changed", () =>
+  withReplica({ schedule: "sun 03:00", running: false, config: "name: old\n" }, async (sim) => {
+    await sim.wait(2 * MINUTE);
+    const read = spyOn(sim.node("pve1"), "read");
+    await sim.wait(10 * MINUTE);
+    expect(read.mock.calls.filter(([path]) => path.endsWith("/100.conf"))).toEqual([]);
+    editGuest(sim, "100", (text) => text.replace("old", "new"));
+    await sim.wait(10_000);
+    expect(sim.node("pve1").read(THIN_JOBS_FILE)).toContain(";new\n");
   }));
 
 test.each([true, false])(
