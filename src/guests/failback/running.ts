@@ -22,7 +22,7 @@ import { type GuestSetup, readSetup, setupOf } from "../../pve/guests/guest.ts";
 import { readGuestProcesses } from "../../pve/guests/processes.ts";
 import { listRunning } from "../../pve/membership.ts";
 import type { PveNode } from "../../pve/nodes.ts";
-import { isLeftRunning, readMinorityConfig } from "../failover/instances.ts";
+import { isLeftRunning, readLastConfig } from "../failover/instances.ts";
 import { findObstacle } from "../failover/return-router.ts";
 import { isRouterOf, isSameRouter, putRouter, readRouters } from "../failover/routers.ts";
 import { hasVolume } from "../migrate/failback.ts";
@@ -50,7 +50,7 @@ export async function planRunning(
     const router = known ?? {
       ...id,
       tool: guest.tool,
-      config: (await readMinorityConfig(node, guest.id)) ?? (await rebuildConfig(cluster, guest, node)),
+      config: (await readLastConfig(node, guest.id)) ?? (await rebuildConfig(cluster, guest, node)),
     };
     const obstacle = (await findObstacle(cluster, router)) ?? (await findMissingDisk(cluster, node, router));
     if (obstacle) staying.push({ guest: guest.id, ...obstacle });

@@ -121,6 +121,11 @@ export function readMinorityConfig(node: Reader, guest: string): Promise<string 
   return node.text(`${OWNED}/${guest}.conf`);
 }
 
+/** The configuration with which an instance still runs on a node that has lost its guest, if that node has noted it. */
+export async function readLastConfig(node: Reader, guest: string): Promise<string | undefined> {
+  return (await readMinorityConfig(node, guest)) ?? node.text(`${OWNED}/${guest}.last`);
+}
+
 /** Lists the instances on this node, on any storage, that are to be stopped once their guest runs on its own node. */
 export async function findForeignInstances(
   cluster: Cluster,

@@ -26,6 +26,7 @@ await_change=$root/var/lib/tailmox/await-change.pl
 configs=$root/var/lib/tailmox/guests
 # What was true when this node last owned a guest. src/guests/failover/instances.ts decides by it what may be stopped.
 # VMID.conf          its configuration, only if this node had no majority
+# VMID.last          its configuration, if it is replicated and has left this node without a migration
 # VMID.known         the IDs of the owner's decisions that this node knew
 owned=$run/owned
 compare=tailmox-compare.service
@@ -266,8 +267,16 @@ note_owned() {
       file=$owned/${path##*/}
       [ -z "$ids" ] || echo "$ids" >"${file%.conf}.known"
       [ $side != majority ] || [ ! -e "$file" ] || rm "$file"
+      [ $side != majority ] || [ ! -e "${file%.conf}.last" ] || rm "${file%.conf}.last"
     done
   )
+}
+
+# Argument: VMIDs separated by "|". Such a guest may still run here, on disks that an older /etc/pve does not name.
+note_taken() {
+  for guest in $(echo "$1" | tr '|' '\n'); do
+    [ ! -e "$configs/$guest.own" ] || (umask 077; mkdir -p "$owned" && cp "$configs/$guest.own" "$owned/$guest.last")
+  done
 }
 
 # Waits for the next round. Arguments: the most rounds of 2 s to wait, and the paths whose change ends the wait.
@@ -329,6 +338,7 @@ watch() {
         if [ -n "$taken" ]; then
           echo "holding the volumes of guests that changed their node without a migration: $taken"
           hold_again "$taken"
+          note_taken "$taken"
         elif hold_remaining || [ "$(echo "$view" | grep -c '^online ')" -gt "$(echo "$last" | grep -c '^online ')" ]; then
           # The /etc/pve of a node that returns may replace ours, and with it the list of saved data.
           start_comparison

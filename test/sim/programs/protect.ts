@@ -138,7 +138,7 @@ function noteOwned(node: SimNode): void {
     if (owner !== node.name) continue;
     if (ids) files.set(`${OWNED}/${id}.known`, ids.join("\n"));
     if (side === "minority") files.set(`${OWNED}/${id}.conf`, db.files.get(path) ?? "");
-    if (side === "majority") files.delete(`${OWNED}/${id}.conf`);
+    if (side === "majority") for (const kind of ["conf", "last"]) files.delete(`${OWNED}/${id}.${kind}`);
   }
 }
 
@@ -178,6 +178,10 @@ function watch(node: SimNode): void {
   });
   if (taken.length > 0) holdAgain(node, taken);
   else if (holdRemaining(node) || ring.length > (last?.online.length ?? 0)) startComparison(node);
+  for (const id of taken) {
+    const own = node.files.get(`${GUEST_COPIES}/${id}.own`);
+    if (own !== undefined) node.files.set(`${OWNED}/${id}.last`, own);
+  }
   note(node);
   keepConfigs(node, wasAway);
 }

@@ -191,6 +191,27 @@ const FOUND: Record<string, History> = {
       { kind: "replicate --remove", other: 2, guest: 1, run: 3 },
     ],
   },
+  "an instance that is kept after a restored config.db keeps the disks that it runs on": {
+    nodes: 3,
+    homeNodes: 3,
+    guests: [
+      { kind: "ct", replicas: 1 },
+      { kind: "two disks", replicas: 1 },
+    ],
+    events: [
+      "partition",
+      "failover",
+      "heal",
+      "site loses internet",
+      "failover",
+      { kind: "migrate by hand", node: 4, other: 5, guest: 1, seconds: 150 },
+      "back up the roots",
+      { kind: "migrate by hand", other: 2, guest: 1, run: "background" },
+      { kind: "heal", node: 6, other: 5, seconds: 150, run: 8 },
+      "restore config.db",
+    ],
+    dismisses: true,
+  },
   // These depend on the exact timing of their seeds.
   "a second failover from a node keeps the record of the disks that the first one left there":
     historyOf(9618),

@@ -182,6 +182,24 @@ describe("what it notes about its own guests", () => {
     expect(existsSync(join(root, "run/tailmox/owned/101.conf"))).toBe(isKept);
   });
 
+  const OWN = "etc/pve/nodes/pve1/qemu-server/100.conf";
+  const [ARRIVE, TAKE] = [move("pve3", "pve1"), `rm ${OWN}; ${move("pve1", "pve2")}`];
+
+  test.each([
+    ["was taken away", [ARRIVE, TAKE], "name: new\n"],
+    ["migrated away", [ARRIVE, `${MIGRATE}; ${TAKE}`], undefined],
+    ["has returned", [ARRIVE, TAKE, `echo name: x >${OWN}; ${move("pve2", "pve1")}`, LATER], undefined],
+  ])("the last configuration of a replicated guest that %s", async (_, rounds, kept) => {
+    await protect("watch", {
+      [OWN]: "name: new\n",
+      "etc/pve/nodes/pve2/qemu-server/100.conf": "name: old\n",
+      "etc/pve/replication.cfg": "local: 100-0\n\ttarget pve3\n",
+      rounds: `${rounds.join("\n")}\n`,
+    });
+    const path = "run/tailmox/owned/100.last";
+    expect(existsSync(join(root, path)) ? read(path) : undefined).toBe(kept);
+  });
+
   test("a decision is known only if the guest was still here with it", async () => {
     const path = "etc/pve/tailmox-decisions.json";
     const rounds = `rm ${CONF}; sed -i s/old/new/ ${path}; ${move("pve3", "pve2")}\n`;
