@@ -162,12 +162,11 @@ async function gathered<T>(
   names: readonly string[],
   ask: (one: Driver, own: string[]) => Promise<Iterable<T>>,
 ): Promise<T[]> {
-  const found: T[] = [];
-  for (const one of [zfs, thin]) {
+  const answers = [zfs, thin].map(async (one) => {
     const own = names.filter((name) => driverOf(name) === one);
-    if (own.length > 0) found.push(...(await ask(one, own)));
-  }
-  return found;
+    return own.length > 0 ? [...(await ask(one, own))] : [];
+  });
+  return (await Promise.all(answers)).flat();
 }
 
 function poolsOf({ pools = [], otherPools = [] }: Scope): string[] {
