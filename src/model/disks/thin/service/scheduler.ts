@@ -50,6 +50,8 @@ export class Scheduler {
       for (const chore of plan.chores) await logFailure(chore);
       for (const job of plan.due) if (!this.running) await logFailure(() => this.start(guarded, job));
     }
+    // A node that has only replicas gets work through a change of the watched files.
+    if (!this.running && !plan.hasJobs && plan.chores.length === 0 && this.matched) return REREAD_MS;
     if (!this.running) return Math.max(1_000, Math.min(MINUTE_MS, plan.nextMs - clock.now()));
     return Math.min(MINUTE_MS, 2_000 + (clock.monotonic() - this.running.sinceMs) / 5);
   }
@@ -82,7 +84,7 @@ export class Scheduler {
     const due = times
       .flatMap(({ job, ms }) => (ms <= clock.now() ? job : []))
       .sort((a, b) => order(a) - order(b));
-    return { chores, due, nextMs: Math.min(...times.map(({ ms }) => ms)) };
+    return { chores, due, hasJobs: jobs.length > 0, nextMs: Math.min(...times.map(({ ms }) => ms)) };
   }
 
   /** Reading every guest is most of a round's work. .vmlist changes whenever a guest's configuration is written. */

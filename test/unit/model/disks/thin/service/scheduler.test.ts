@@ -4,6 +4,7 @@ import { leaveCluster } from "../../../../../../src/membership/leave/leave.ts";
 import { mergeFile } from "../../../../../../src/model/merge/merge-file.ts";
 import { THIN_UNIT } from "../../../../../../src/model/records/thin-pools.ts";
 import { THIN_JOBS_FILE } from "../../../../../../src/pve/files/job-files.ts";
+import { THIN_STATES_DIR } from "../../../../../../src/pve/replication/thin-state.ts";
 import { meters } from "../../../../../sim/meter.ts";
 import { isActive, startUnit, stopUnit } from "../../../../../sim/programs/systemd.ts";
 import { offerKernel } from "../../../../../sim/programs/upgrade.ts";
@@ -52,6 +53,14 @@ test("between runs, the service reads a guest's configuration only after it has 
     editGuest(sim, "100", (text) => text.replace("old", "new"));
     await sim.wait(10_000);
     expect(sim.node("pve1").read(THIN_JOBS_FILE)).toContain(";new\n");
+  }));
+
+test("a node with only replicas does not look for due jobs each minute", () =>
+  withReplica({ schedule: "sun 03:00", running: false }, async (sim) => {
+    await sim.wait(2 * MINUTE);
+    const list = spyOn(sim.node("pve2"), "list");
+    await sim.wait(30 * MINUTE);
+    expect(list.mock.calls.filter(([path]) => path === THIN_STATES_DIR)).toHaveLength(1);
   }));
 
 test.each([true, false])(
