@@ -1,6 +1,5 @@
 import { dirname, join } from "node:path";
 import { promisify } from "node:util";
-import { gzip } from "node:zlib";
 import { UserError } from "../errors.ts";
 import { lastLines } from "../format.ts";
 import { VERSION } from "../version.ts";
@@ -193,7 +192,11 @@ export async function copyProgram(host: Host, { path }: Program, version: string
 
 /** Compression halves the size, which matters on a slow uplink. Each executable is compressed only once. */
 function packed(path: string): Promise<Uint8Array> {
-  const pack = async () => promisify(gzip)(await Bun.file(path).bytes(), { level: 1 });
+  const pack = async () => {
+    // The services import this file, and would keep the module in memory all year.
+    const { gzip } = await import("node:zlib");
+    return promisify(gzip)(await Bun.file(path).bytes(), { level: 1 });
+  };
   const now = packing.get(path) ?? pack();
   packing.set(path, now);
   return now;

@@ -109,8 +109,8 @@ function hanging(what: string): UserError {
   });
 }
 
-/** The children that have no request. There is a second one only in a process that reads while it watches. */
-const readers: ReadingChild[] = [];
+/** The child that has no request. A process that reads while it watches has a second one until the watch ends. */
+let spare: ReadingChild | undefined;
 /** All reads go through one child, one after the other, because some services read several files a second. */
 let queue: Promise<unknown> = Promise.resolve();
 /** When the last read was answered, so that the reads behind one that hangs do not each wait for the full time. */
@@ -139,16 +139,22 @@ function ask(verb: "read" | "list", path: string): Promise<Buffer> {
 
 /** Returns the child's answer, or undefined if it has exited. `work` names the request in stuck.ts. */
 async function exchange(request: string, ms: number, late: () => Error, work = request) {
-  const child = readers.pop() ?? startReader();
+  const child = spare ?? startReader();
+  spare = undefined;
   try {
     const line = await withDeadline(child.ask(request), ms, late);
-    if (line !== undefined) readers.push(child);
+    if (line !== undefined) keepAsSpare(child);
     return line;
   } catch (error) {
     child.process.kill("SIGKILL");
     noteKilled(work, child.process.pid);
     throw error;
   }
+}
+
+function keepAsSpare(child: ReadingChild): void {
+  spare?.process.kill();
+  spare = child;
 }
 
 type ReadingChild = ReturnType<typeof startReader>;

@@ -3,7 +3,7 @@ import { mkdirSync, mkdtempSync, readdirSync, rmSync, statSync, symlinkSync, wri
 import { tmpdir } from "node:os";
 import { localTransport } from "../../../src/host/local.ts";
 import { leadsIntoPve, watchFiles } from "../../../src/host/pve-mount.ts";
-import { run } from "../../../src/host/run.ts";
+import { run, waitFor } from "../../../src/host/run.ts";
 
 const root = mkdtempSync(`${tmpdir()}/tailmox-pve-mount-`);
 for (const folder of ["etc/pve/priv", "etc/ssh", "root/.ssh"])
@@ -113,5 +113,18 @@ describe("a watch", () => {
 
   test("ends with the same version if only other files change", async () => {
     expect(await notices(["/etc/pve/other", log], 400, 800)).toBe(false);
+  });
+
+  test("leaves one child behind, although a read in the meantime has needed another", async () => {
+    const count = async () =>
+      Number((await run(["pgrep", "--count", "--parent", `${process.pid}`, "perl"])).stdout);
+    const version = await watchFiles({ paths, version: undefined, ms: 0, everyMs: 400 }, root);
+    const watching = watchFiles({ paths, version, ms: 60_000, everyMs: 400 }, root);
+    expect(await host.text("/etc/pve/priv/authorized_keys")).toBeDefined();
+    const during = await count();
+    await edit("/etc/pve/watched");
+    await watching;
+    expect(await waitFor(5_000, 50, async () => (await count()) === during - 1)).toBe(true);
+    expect(await host.text("/etc/pve/priv/authorized_keys")).toBeDefined();
   });
 });
