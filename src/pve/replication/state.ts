@@ -27,11 +27,19 @@ export type JobState = z.infer<typeof jobState> & ReplicaId;
 
 /** Adds what THIN_STATES_PROBE has printed to the text of REPLICATION_STATE. */
 export function joinStates(zfs = "", thin = ""): string {
-  if (thin === "") return zfs;
-  const all = stateFile.safeParse(parseJson(zfs)).data ?? {};
-  for (const { guest, targets } of parseThinStates(thin)) all[guest] = { ...all[guest], ...targets };
-  return JSON.stringify(all);
+  return thin === "" ? zfs : joinerOf(thin)(zfs);
 }
+
+/** The monitor sees the same texts of each node in many rounds. */
+const joinerOf = rememberLast(
+  (thin: string) =>
+    rememberLast((zfs: string) => {
+      const all = stateFile.safeParse(parseJson(zfs)).data ?? {};
+      for (const { guest, targets } of parseThinStates(thin)) all[guest] = { ...all[guest], ...targets };
+      return JSON.stringify(all);
+    }),
+  8,
+);
 
 /** Parses the text of REPLICATION_STATE. */
 export const parseReplicationState = rememberLast((text: string): readonly JobState[] => {
