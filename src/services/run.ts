@@ -1,3 +1,4 @@
+import { z } from "zod";
 import { assertRoot, reportError } from "../cli/report-error.ts";
 import { openGate } from "../host/gate.ts";
 import { ownHost } from "../host/local.ts";
@@ -8,6 +9,8 @@ import type { Entry } from "./table.ts";
 
 /** Runs a service on this host, and returns the exit status. It never throws. */
 export async function runService(entry: Entry): Promise<number> {
+  // zod would generate code for each schema, which costs a service more time and memory than it saves.
+  z.config({ jitless: true });
   try {
     if ("loadUnprivileged" in entry) return await (await entry.loadUnprivileged())();
     assertRoot();
