@@ -321,10 +321,18 @@ report_copy() { (umask 077; mkdir -p "$run"); printf %s "$1" >"$run/copy-errors"
 # A guest may change its node while the service restarts, so the next watcher begins with the last view that was handled.
 note() { (umask 077; mkdir -p "$run") && echo "$1" >"$run/guest-view.new" && mv "$run/guest-view.new" "$run/guest-view"; }
 
+# Only ZFS has holds, so a node that has never had such a storage is spared the process.
+start_giving_way() {
+  [ -z "$is_giving_way" ] && [ -n "$(pools)" ] || return 0
+  is_giving_way=1
+  while [ -e "$give_way.pl" ]; do perl "$give_way.pl"; sleep 2; done &
+}
+
 watch() {
   noted=$(cat "$run/guest-view" 2>/dev/null)
   copy &
-  while [ -e "$give_way.pl" ]; do perl "$give_way.pl"; sleep 2; done &
+  is_giving_way=''
+  start_giving_way
   start_comparison
   last='' kept='' current='' misses=0 round=0 steady=0 judged='' forced='' described=''
   while :; do
@@ -334,6 +342,7 @@ watch() {
       misses=0
       if [ "$view" != "$last" ]; then
         remember "$view"
+        start_giving_way
         taken=$(taken_guests "${last:-$noted}" "$view" | paste -s -d '|' -)
         if [ -n "$taken" ]; then
           echo "holding the volumes of guests that changed their node without a migration: $taken"

@@ -17,7 +17,7 @@ import SCRIPT from "./protect.sh" with { type: "text" };
  * Installs the protection of unreplicated data on a node. It has two halves. protect.sh always runs and only ever adds
  * holds and copies of /etc/pve; it is a shell script so that it can run early in the boot and costs little memory.
  * tailmox itself runs only while there are holds, and decides what becomes of them (src/guests/unreplicated/holds.ts).
- * give-way.pl runs beside protect.sh, and keeps the holds from making a restore, a deletion or a rollback in Proxmox fail.
+ * With ZFS, give-way.pl runs beside protect.sh, and keeps the holds from making a restore, a deletion or a rollback in Proxmox fail.
  */
 
 /** sshd waits for the holds, but for a minute at most and also if they fail, so that nobody is locked out. */

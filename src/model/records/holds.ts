@@ -15,6 +15,7 @@ import {
   GIVE_WAY_SCRIPT,
   HOLD_ERRORS_FILE,
   PROTECT_UNIT,
+  REPLICATED_FILE,
   SCRIPT_PATH,
 } from "./protection.ts";
 import { SET_ASIDE_STATE, type SetAside } from "./set-aside.ts";
@@ -59,7 +60,7 @@ export interface Protection {
   readonly isRunning: boolean;
   /** The comparison ends with an error each time that it is started. */
   readonly isComparisonBroken: boolean;
-  /** The service is of a release with give-way.pl, but that script has no process. */
+  /** The service is of a release with give-way.pl and knows a ZFS storage, but that script has no process. */
   readonly isGiveWayStopped?: boolean;
   readonly holdErrors: string;
   /** The errors of periods.pl. */
@@ -78,6 +79,7 @@ export const PROTECTION_PROBES = {
   holdErrors: { argv: ["cat", "--", HOLD_ERRORS_FILE], seconds: 5 },
   copyErrors: { argv: ["cat", "--", COPY_ERRORS_FILE], seconds: 5 },
   startsGiveWay: { argv: ["grep", "-E", "^give_way=", SCRIPT_PATH], seconds: 5 },
+  knownPools: { argv: ["cat", "--", REPLICATED_FILE], seconds: 5 },
   giveWay: { argv: ["pgrep", "--exact", "--full", `perl ${GIVE_WAY_SCRIPT}`], seconds: 5 },
   holds: { argv: ["cat", "--", HOLDS_FILE], seconds: 5 },
   setAside: { argv: ["cat", "--", SET_ASIDE_STATE.path], seconds: 5 },
@@ -95,12 +97,13 @@ export function protectionOf(
   const unit = (name: string) => units.find((one) => one.includes(`Id=${name}`)) ?? "";
   const jobs = jobsOf({ jobs: parseSections(text("copyJobs") ?? ""), homes });
   const takesPart = jobs.some(({ source, target }) => source === node || target === node);
+  const startsGiveWay = text("startsGiveWay") !== undefined && unix(/^pool /m).test(text("knownPools") ?? "");
   const holds = usableState(HOLDS_STATE, text("holds"));
   return {
     isNeeded: takesPart && (text("pools") ?? "").trim() !== "",
     isRunning: unix(/^ActiveState=active$/m).test(unit(PROTECT_UNIT)),
     isComparisonBroken: unix(/^Result=exit-code$/m).test(unit(COMPARE_UNIT)),
-    isGiveWayStopped: text("startsGiveWay") !== undefined && giveWay?.exitCode === 1,
+    isGiveWayStopped: startsGiveWay && giveWay?.exitCode === 1,
     holdErrors: plain(lastLines([...new Set(text("holdErrors")?.split("\n"))].join("\n"), 2)),
     copyErrors: plain(lastLines(text("copyErrors") ?? "", 2)),
     notPutBack: holds?.notPutBack,

@@ -1,6 +1,6 @@
 import { expect, test } from "bun:test";
 import { diagnoseCluster, repairCluster } from "../../../src/health/doctor.ts";
-import { GIVE_WAY_SCRIPT, SCRIPT_PATH } from "../../../src/model/records/protection.ts";
+import { GIVE_WAY_SCRIPT, REPLICATED_FILE, SCRIPT_PATH } from "../../../src/model/records/protection.ts";
 import { giveWayLoop } from "../../sim/programs/protect.ts";
 import { type Simulator, simulate } from "../../sim/simulator.ts";
 
@@ -31,5 +31,15 @@ test("a release without the script is not reported", () =>
   simulate({}, async (sim) => {
     sim.node("pve2").write(GIVE_WAY_SCRIPT, undefined);
     sim.node("pve2").write(SCRIPT_PATH, "#!/bin/sh\n");
+    expect(await stoppedOn(sim)).toEqual([]);
+  }));
+
+test("a node that has never had a ZFS storage is not reported", () =>
+  simulate({}, async (sim) => {
+    await sim.addGuest("100", { replicas: ["pve2"] });
+    await sim.wait(10_000);
+    sim.node("pve2").remember(giveWayLoop).isKilled = true;
+    expect(await stoppedOn(sim)).toEqual(["pve2"]);
+    sim.node("pve2").write(REPLICATED_FILE, "thin\n");
     expect(await stoppedOn(sim)).toEqual([]);
   }));

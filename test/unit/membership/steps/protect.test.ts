@@ -153,6 +153,23 @@ test("a pool that is imported late gets its holds then, and new storages and job
   expect(read("var/lib/tailmox/replicated")).toBe("job 100\npool rpool/data\nstorage local-zfs\n");
 });
 
+test.each([
+  ["never has a ZFS storage", "", ":", []],
+  ["gets one", "", String.raw`printf 'zfspool: a\n\tpool rpool/data\n' >etc/pve/storage.cfg`, ["started"]],
+  ["has had one", "pool rpool/data\n", move("pve3", "pve2"), ["started"]],
+])("give-way.pl runs only where it is needed, on a node that %s", async (_, known, change, expected) => {
+  // The mock ends its loop by deleting itself, and the last round leaves it time to start.
+  const script =
+    'open my $log, ">>", "log"; print $log "started\\n"; close $log; select undef, undef, undef, 1; unlink $0';
+  const { log } = await protect("watch", {
+    "etc/pve/storage.cfg": "",
+    "var/lib/tailmox/replicated": known,
+    "var/lib/tailmox/give-way.pl": script,
+    rounds: `${change}\n:\n/bin/sleep 0.5\n`,
+  });
+  expect(log.filter((line) => line === "started")).toEqual(expected);
+});
+
 describe("what it notes about its own guests", () => {
   const CONF = "etc/pve/nodes/pve1/qemu-server/101.conf";
   const FILES = {
