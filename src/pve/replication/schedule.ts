@@ -99,6 +99,16 @@ function expandWeekdays(list: string): number[] | undefined {
  * infinite if the schedule does not repeat, and undefined if Proxmox rejects it.
  */
 export function longestPauseMs(schedule: string, fromMs: number): number | undefined {
+  return pausesOf(schedule)(String(Math.floor(fromMs / DAY_MS)));
+}
+
+/** The monitor asks about each job in each round. Most jobs share a schedule, and only the date of `fromMs` matters. */
+const pausesOf = rememberLast(
+  (schedule: string) => rememberLast((day: string) => computePauseMs(schedule, Number(day) * DAY_MS), 4),
+  8,
+);
+
+function computePauseMs(schedule: string, fromMs: number): number | undefined {
   const event = parseEvent(schedule);
   if (!event) return undefined;
   const days = runDays(event, fromMs);

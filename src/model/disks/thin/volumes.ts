@@ -31,8 +31,19 @@ export function versionsOn({ volumes }: ThinNode, guest?: string): NodeVersion[]
 
 /** The version from which a guest would start on this node. */
 export function replicaOn(node: ThinNode, guest: string): NodeVersion | undefined {
-  return versionsOn(node, guest).findLast(({ kind }) => kind === "sync");
+  return versionsByGuest(node)
+    .get(guest)
+    ?.findLast(({ kind }) => kind === "sync");
 }
+
+/** An assessment asks about each disk of each guest, so the versions of one listing are parsed only once. */
+function versionsByGuest(node: ThinNode): ReadonlyMap<string, readonly NodeVersion[]> {
+  const found = parsed.get(node.volumes) ?? Map.groupBy(versionsOn(node), ({ guest }) => guest);
+  parsed.set(node.volumes, found);
+  return found;
+}
+
+const parsed = new WeakMap<ThinNode["volumes"], Map<string, NodeVersion[]>>();
 
 /** Whether one was made from the other. LVM keeps that link through a rename, and ends it when either is removed. */
 export function areLinked(one: Lv, other: Lv): boolean {
@@ -44,8 +55,9 @@ export const SNAPSHOT_PREFIX = "snap_";
 /** Proxmox's snapshots of a volume, by their names in the configuration. The volume itself need not exist. */
 export function snapshotsOf({ volumes }: ThinNode, volume: string): Map<string, Lv> {
   const prefix = `${dirname(volume)}/${SNAPSHOT_PREFIX}${basename(volume)}_`;
-  const own = [...volumes].filter(([name]) => name.startsWith(prefix));
-  return new Map(own.map(([name, lv]) => [name.slice(prefix.length), lv]));
+  const own = new Map<string, Lv>();
+  for (const [name, lv] of volumes) if (name.startsWith(prefix)) own.set(name.slice(prefix.length), lv);
+  return own;
 }
 
 /** One of Proxmox's snapshots gets a tag with its GUID before it is sent to another node. */
@@ -55,7 +67,7 @@ export function snapshotGuid(lv: Lv): string {
 
 /** All pools, disks, replicas, saved data and clones, by name, and the volumes in `more`. */
 export function volumesIn(node: ThinNode, more: readonly string[] = []): Map<string, ThinVolume> {
-  const versions = Map.groupBy(versionsOn(node), ({ guest }) => guest);
+  const versions = versionsByGuest(node);
   const replicas = [...versions.values()]
     .flatMap((own) => own.findLast(({ kind }) => kind === "sync")?.disks ?? [])
     .map(({ volume }) => volume);
