@@ -167,7 +167,7 @@ test.each([
     "var/lib/tailmox/give-way.pl": script,
     rounds: `${change}\n:\n/bin/sleep 0.5\n`,
   });
-  expect(log.filter((line) => line === "started")).toEqual(expected);
+  expect(log.filter((line) => line.startsWith("started"))).toEqual(expected);
 });
 
 describe("what it notes about its own guests", () => {
