@@ -35,7 +35,7 @@ sub run {
     my $outcome = eval {
         return 'changed' if !$is_expected->();
         my $instance = instance();
-        quiesce($request->{disks}) if $instance;
+        quiesce(@$request{qw(disks mounted fuse)}) if $instance;
         my $was_still = !is_running();
         run_within($request->{seconds}, @{ $request->{command} });
         my $is_undisturbed = instance() eq $instance && !($was_still && is_running());
@@ -65,12 +65,14 @@ sub lock_briefly {
 }
 
 sub quiesce {
-    my ($disks) = @_;
+    my ($disks, $mounted, $may_use_fuse) = @_;
     # The agent of a paused VM would get the request when the VM is resumed.
     return if !is_running();
     if (!$is_vm) {
         # LVM freezes a mounted file system for its snapshot, which is enough for one disk.
-        return if $disks < 2;
+        return if ($mounted // $disks) < 2;
+        # A process that waits for a frozen FUSE server can never be frozen itself. The volumes are then a moment apart.
+        return if $may_use_fuse && serves_fuse();
         mark($frozen, instance());
         return run_within(30, 'timeout', 25, 'lxc-freeze', '-n', $vmid);
     }
@@ -84,6 +86,15 @@ sub quiesce {
     return if $disks < 2 || !is_running();
     mark($paused, instance(), pause_tasks());
     qmp('stop');
+}
+
+# Its mounts would not tell, because Docker inside a container has mount namespaces of its own.
+sub serves_fuse {
+    for my $process (glob "$root/proc/[0-9]*") {
+        next if text_of("$process/cgroup") !~ m{:/lxc/$vmid(?:/|$)}m;
+        return 1 if grep { (readlink($_) // '') =~ m{/dev/fuse\b} } glob "$process/fd/*";
+    }
+    return 0;
 }
 
 sub release {

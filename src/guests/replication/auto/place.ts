@@ -23,6 +23,7 @@ import {
   sourceIsFull,
 } from "../../../model/storages/space.ts";
 import { isSet } from "../../../pve/guests/config.ts";
+import { mayHangWhenFrozen } from "../../../pve/guests/fuse.ts";
 import { byBootOrder, isMeantToRun } from "../../../pve/guests/guest.ts";
 import { datasetsIn } from "../../../pve/guests/storage.ts";
 import type { PveNode } from "../../../pve/nodes.ts";
@@ -30,7 +31,7 @@ import { findJob, isSameReplica, kindOfJob } from "../../../pve/replication/jobs
 import type { Usages } from "../../../storage/pool.ts";
 import { isThin } from "../../../storage/volume-names.ts";
 import { expectedMbit, type PlannedSync, planSync, type SyncSettings, withSettingsOf } from "../plan.ts";
-import { type ClusterView, isRestorable, type Survey, type Surveyed, usesFuse } from "./survey.ts";
+import { type ClusterView, isRestorable, type Survey, type Surveyed } from "./survey.ts";
 import { Target } from "./target.ts";
 import { notOptedIn } from "./thin.ts";
 
@@ -185,8 +186,9 @@ class Placer implements Placement {
     const guest = replicatedGuest(one.guest, config, name);
     if (!one.replacements.includes(name)) assertHasSystemDisk(guest);
     if (!this.isAgreed(one)) throw notOptedIn();
+    const volumes = guest.volumes.map(({ dataset }) => dataset);
     // A guest whose job ended with its node has been replicated before, with the owner's knowledge.
-    if (usesFuse(one.guest) && !one.record.lost.some(isRestorable)) throw mayDeadlock(name);
+    if (mayHangWhenFrozen(one.guest, volumes) && !one.record.lost.some(isRestorable)) throw mayDeadlock(name);
     if (!(await cached(this.online, name, () => this.cluster.isOnline(name)))) throw offline(name);
     const job = findJob(config, { guest: guest.id, target: name });
     if (job) throw unfinishedJob(job.id, source.name);

@@ -8,6 +8,7 @@ import { NO_REPLICA_TAG } from "../../../model/replicas/remembered.ts";
 import { REPLICATE_THIN } from "../../../model/settings/keys.ts";
 import { isSameSite, siteOf } from "../../../model/sites/sites.ts";
 import { isThin } from "../../../storage/volume-names.ts";
+import { unfrozenSyncs } from "./fuse.ts";
 import { isWanted, type Placement, USES_FUSE } from "./place.ts";
 import { type ClusterView, isRestorable, type Survey, type Surveyed } from "./survey.ts";
 
@@ -19,7 +20,7 @@ export function problemsOf(view: ClusterView, { guests }: Survey, { refused }: P
     const errors = refused.get(one.guest.id) ?? [];
     const own =
       one.missed.length > 0 ? one.missed.map((job) => loss(view, one, job, errors)) : gap(view, one, errors);
-    return own.map((draft) => ({ draft, guest: one.guest }));
+    return [...own, ...unfrozenSyncs(view.config, one.guest)].map((draft) => ({ draft, guest: one.guest }));
   });
   return [...Map.groupBy(drafts, ({ draft }) => JSON.stringify(draft)).values()].flatMap((same) => {
     const ids = same.map(({ guest }) => guest.id).sort((a, b) => Number(a) - Number(b));

@@ -19,14 +19,7 @@ import { AUTO_REPLICATE, REPLICATE_THIN } from "../../../model/settings/keys.ts"
 import type { Settings } from "../../../model/settings/settings.ts";
 import { isSameSite, siteOf } from "../../../model/sites/sites.ts";
 import { isClone } from "../../../model/versions/clone-config.ts";
-import {
-  allVolumesOf,
-  isReplicated,
-  isSet,
-  nextSettings,
-  propertiesOf,
-  systemDiskOf,
-} from "../../../pve/guests/config.ts";
+import { allVolumesOf, isReplicated, systemDiskOf } from "../../../pve/guests/config.ts";
 import { type GuestSetup, readConfigFiles, setupOf } from "../../../pve/guests/guest.ts";
 import { HA_RESOURCES, requestedState } from "../../../pve/ha/resources.ts";
 import type { ClusterConfig, PveNode } from "../../../pve/nodes.ts";
@@ -148,15 +141,6 @@ function whyExcluded(guest: GuestSetup, lost: readonly LostJob[], settings: Sett
   return allVolumesOf(guest).some((volume) => !volume.isCdrom && isReplicated(volume))
     ? undefined
     : 'its disks have "Skip replication" set';
-}
-
-/** Each replication run freezes a running container (docs/facts/zfs.md#what-proxmox-can-build-on). A template never runs. */
-export function usesFuse(guest: GuestSetup): boolean {
-  const sections = [guest.settings, nextSettings(guest)];
-  return (
-    !isSet(guest, "template") &&
-    sections.some((one) => isSet({ settings: propertiesOf(one.get("features")) }, "fuse"))
-  );
 }
 
 export function isRestorable({ cause, isDisabled }: LostJob): boolean {

@@ -12,11 +12,12 @@ import {
 import { AUTO_REPLICATE, REPLICATE_THIN } from "../../../model/settings/keys.ts";
 import { readSettings } from "../../../model/settings/settings.ts";
 import { isSet } from "../../../pve/guests/config.ts";
+import { mayHangWhenFrozen } from "../../../pve/guests/fuse.ts";
 import { readSetup } from "../../../pve/guests/guest.ts";
 import type { ClusterConfig } from "../../../pve/nodes.ts";
 import { findJob, jobsOf } from "../../../pve/replication/jobs.ts";
 import { settingsFor } from "./place.ts";
-import { isRestorable, usesFuse } from "./survey.ts";
+import { isRestorable } from "./survey.ts";
 
 /** Why an automatic sync of a guest on this node is no longer wanted. It may have waited for days. */
 export async function whyCancelled(config: ClusterConfig, sync: InitialSync): Promise<string | undefined> {
@@ -30,11 +31,12 @@ export async function whyCancelled(config: ClusterConfig, sync: InitialSync): Pr
   if (sync.datasets.length === 0) return "the guest has other disks, and has to be checked again";
   const guest = await readSetup(config, sync.guest);
   if (hasNoReplicaTag(guest)) return "its tag excludes the guest";
-  if (hasBegun && !usesFuse(guest)) return undefined;
+  const mayHang = mayHangWhenFrozen(guest, sync.datasets);
+  if (hasBegun && !mayHang) return undefined;
   const [settings, records] = await Promise.all([readSettings(here), readRecords(here)]);
   const { claim, lost } = recordOf(records.get(guest.id), guest);
   // Installation scripts often enable features after they have created the container.
-  if (usesFuse(guest) && !lost.some(isRestorable)) return "the container uses FUSE";
+  if (mayHang && !lost.some(isRestorable)) return "the container uses FUSE";
   if (hasBegun) return undefined;
   if (!claim || guest.settings.get("lock") === "create") return "the guest has to be checked again";
   // A template may be queued for the sake of a linked clone whose job is being restored.

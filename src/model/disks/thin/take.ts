@@ -89,7 +89,7 @@ export function takeVersion(
     const find = async (among: typeof versionsIn) =>
       among((await readStore(home)).lvs, guest.id).filter(({ id }) => id === label.id);
     try {
-      const outcome = await whileQuiesced(home, guest, volumes.length, snapshotCommand(snapshots));
+      const outcome = await whileQuiesced(home, guest, volumes, snapshotCommand(snapshots));
       if (outcome !== "done") {
         await deleteVersion(home, ...(await find(unfinishedIn)));
         return outcome;

@@ -1,7 +1,7 @@
 /* Runs the real script in a temporary directory, with a guest whose state is in files. */
 
 import { afterEach, beforeEach, expect, test } from "bun:test";
-import { mkdirSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from "node:fs";
+import { mkdirSync, mkdtempSync, readFileSync, rmSync, symlinkSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { dirname, join } from "node:path";
 import { projectDir } from "../../../../lab/paths.ts";
@@ -91,6 +91,20 @@ test.each<[string, number, Record<string, string>, string]>([
 ])("a guest of %s with %i disks and %j goes through: %s", (tool, disks, files, expected) => {
   put(files);
   expect(quiesce(`run ${tool}`, "", { disks })).toBe(expected);
+});
+
+test.each([
+  ["/lxc/100/ns/system.slice/docker.service", "/dev/fuse", "snapshot done"],
+  ["/lxc/100/ns", "/dev/null", "FROZEN snapshot RUNNING done"],
+  ["/lxc/1000/ns", "/dev/fuse", "FROZEN snapshot RUNNING done"],
+])("with the feature FUSE, a process in %s that has opened %s leads to: %s", (cgroup, file, expected) => {
+  put({ "proc/8/cgroup": `0::${cgroup}\n`, "proc/8/fd/0": "" });
+  symlinkSync(file, join(root, "proc/8/fd/3"));
+  expect(quiesce("run pct", "", { fuse: true })).toBe(expected);
+});
+
+test("a container is not frozen for a volume that it does not mount", () => {
+  expect(quiesce("run pct", "", { mounted: 1 })).toBe("snapshot done");
 });
 
 test.each([
