@@ -110,7 +110,7 @@ class Placer implements Placement {
       if (!best) continue;
       // A busy guest is checked all the same, so that a nightly backup does not end its finding and raise it again.
       if (best.syncs.some(({ busy }) => busy !== undefined)) return;
-      for (const { guest, facts } of best.syncs) best.target.add(guest, facts);
+      for (const { facts } of best.syncs) best.target.add(facts);
       this.planned.push(...best.syncs);
       return;
     }

@@ -6,19 +6,17 @@ import type { Cluster } from "../../../model/cluster.ts";
 import { withReplicas } from "../../../model/disks/probed.ts";
 import type { ReplicaFacts } from "../../../model/disks/replicas.ts";
 import { readClusterFacts } from "../../../model/guests/cluster-facts.ts";
-import { assessGuest, withGuest } from "../../../model/placement/assess.ts";
+import { assessGuest } from "../../../model/placement/assess.ts";
 import type { Obstacle } from "../../../model/placement/assessment.ts";
 import { type NodeFacts, readNodeFacts } from "../../../model/placement/node-facts.ts";
 import type { InitialSync } from "../../../model/records/initial-syncs.ts";
-import { isSameSite } from "../../../model/sites/sites.ts";
 import { onlineNode } from "../../../model/splits/online.ts";
 import { type FillLimit, freeUpAdvice, roomAfter, type SpaceNeed } from "../../../model/storages/space.ts";
 import { parseSections } from "../../../pve/files/section-file.ts";
 import { isSet } from "../../../pve/guests/config.ts";
-import { type GuestSetup, isMeantToRun, readSetup } from "../../../pve/guests/guest.ts";
+import type { GuestSetup } from "../../../pve/guests/guest.ts";
 import { snippetsOf } from "../../../pve/guests/snippets.ts";
 import { type HaConfig, nodeAffinityOf } from "../../../pve/ha/rules.ts";
-import { jobsOf } from "../../../pve/replication/jobs.ts";
 import type { Usages } from "../../../storage/pool.ts";
 import { isThin, poolOf } from "../../../storage/volume-names.ts";
 import { targetNeeds } from "../plan.ts";
@@ -27,7 +25,7 @@ import type { ClusterView } from "./survey.ts";
 
 /** Each fact is read once, and only when a guest has passed the cheaper checks. The messages name no varying figures. */
 export class Target {
-  private readonly added: { readonly guest: GuestSetup; readonly needs: readonly SpaceNeed[] }[] = [];
+  private readonly added: SpaceNeed[] = [];
   private readonly homes = new Map<string, NodeFacts>();
   private queued: Promise<InitialSync[]> | undefined;
   private offer: ReturnType<Target["readOffer"]> | undefined;
@@ -38,15 +36,15 @@ export class Target {
     readonly name: string,
   ) {}
 
-  add(guest: GuestSetup, facts: ReplicaFacts): void {
-    this.added.push({ guest, needs: targetNeeds(facts) });
+  add(facts: ReplicaFacts): void {
+    this.added.push(...targetNeeds(facts));
   }
 
   /** Returns the bytes that would stay free. Throws E_COPY_ROOM if a pool would reach the fill level `limit`. */
   async assertRoom(all: readonly ReplicaFacts[], limit: FillLimit): Promise<number> {
     const own = all.flatMap(targetNeeds);
     const datasets = all[0]?.onTarget ?? new Map();
-    const planned = [...own, ...this.added.flatMap(({ needs }) => needs), ...this.claimed(datasets)];
+    const planned = [...own, ...this.added, ...this.claimed(datasets)];
     const leftAfter = (needs: readonly SpaceNeed[]) =>
       Math.min(...own.map(({ dataset }) => this.leftIn(dirname(dataset), datasets, needs, limit)));
     leftAfter(planned);
@@ -97,45 +95,38 @@ export class Target {
     return this.queued;
   }
 
-  /** Throws E_COPY_GUEST unless the guest would start here, beside the others that the loss of its site brings. */
+  /** Throws E_COPY_GUEST unless the guest would start here. Memory does not count, because the owner can free it in an outage. */
   async assertStarts(guest: GuestSetup, { disks, source }: ReplicaFacts): Promise<void> {
     if (isSet(guest, "template")) return;
     const { name } = this;
     this.offer ??= this.readOffer();
-    const { facts, node, expected } = await this.offer;
+    const { facts, node } = await this.offer;
     if (!node.hardware || (!node.datasets && !guest.pools.some(isThin))) {
       throw new UserError("E_COPY_GUEST", `the hardware or the datasets of ${name} could not be read`, {
         likely: "the node is overloaded, or a pool does not respond",
         fix: `on ${name}: zpool status`,
       });
     }
-    const rivals = [...expected, ...this.added.map((one) => one.guest)].filter(
-      (one) =>
-        one.id !== guest.id &&
-        [one, guest].every(isMeantToRun) &&
-        isSameSite(this.view.settings, one.home, guest.home) !== false,
-    );
     // The snippets are copied once the guest has a job.
     const snippets = snippetsOf(guest, facts.storages).map(({ volid }) => [volid, COPIED] as const);
     const future = {
-      ...rivals.reduce(withGuest, withReplicas(node, disks)),
+      ...withReplicas(node, disks),
       files: new Map([...node.files, ...snippets]),
     };
     const jobs = parseSections(`local: ${guest.id}-0\n\ttarget ${name}\n`);
     const home = this.homes.get(source.name) ?? (await readNodeFacts(source, []));
     this.homes.set(source.name, home);
     // What only HA's own recovery cannot cope with is no reason to go without a replica, but its rules are.
-    const { obstacles } = assessGuest({ ...facts, jobs }, { ...guest, ha: undefined }, future, { home });
+    const { obstacles } = assessGuest({ ...facts, jobs }, { ...guest, ha: undefined }, future, {
+      home,
+      overcommit: true,
+    });
     const all = [
       ...obstacles.filter(({ key }) => key !== "lock"),
       forbiddenByHa(facts.ha, guest, name) ?? [],
     ].flat();
     if (all.length === 0) return;
-    const reasons = all.map(({ key, why }) =>
-      key === "memory"
-        ? `${name} has too little free memory for all the guests that would fail over to it`
-        : `it could not start on ${name}: ${why}`,
-    );
+    const reasons = all.map(({ why }) => `it could not start on ${name}: ${why}`);
     throw new UserError("E_COPY_GUEST", reasons.join("; "), {
       likely: "automatic replication chooses only a node that could start the guest",
       fix: `${[...new Set(all.map(({ fix }) => fix))].join(". Also, ")}. Or replicate it anyway: tailmox replicate VMID ${name}`,
@@ -143,18 +134,11 @@ export class Target {
   }
 
   private async readOffer() {
-    const { config, records } = this.view;
-    const replicas = [...jobsOf(config), ...(await this.readQueued())];
-    const ids = new Set([
-      ...replicas.flatMap(({ guest, target }) => (target === this.name ? guest : [])),
-      ...[...records.keys()].filter((guest) => this.claimOf(guest)),
-    ]);
-    const [facts, node, expected] = await Promise.all([
-      readClusterFacts(config.here),
+    const [facts, node] = await Promise.all([
+      readClusterFacts(this.view.config.here),
       this.cluster.node(this.name).then((host) => readNodeFacts(host, [])),
-      Promise.all([...ids].filter((id) => config.homes.has(id)).map((id) => readSetup(config, id))),
     ]);
-    return { facts, node, expected: expected.filter((guest) => !isSet(guest, "template")) };
+    return { facts, node };
   }
 }
 

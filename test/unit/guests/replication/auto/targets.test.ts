@@ -51,22 +51,16 @@ test("it counts a sync that the owner has queued on another node", () =>
     expect(sim.node("pve2").read(QUEUE_FILE)).toBeUndefined();
   }));
 
-test("the guests of one site must fit into the target's memory together, queued ones included", () =>
+test("memory never decides whether a guest gets a replica", () =>
   withAuto(async (sim) => {
-    await set(sim, [REPLICATE_WINDOW, laterWindow(sim)]);
-    await sim.addGuest("100", { config: "memory: 5000\n" });
-    await tick(sim);
-    await sim.addGuest("200", { on: "pve2", config: "memory: 5000\n" });
-    expect(await tick(sim)).toMatchObject([
-      { level: "danger", what: saying("too little free memory"), fix: saying("tailmox replicate 200 pve3") },
-    ]);
-    await sim.run("pve2", replicate({ guests: ["200"], target: "pve3", limitMbit: undefined }));
-    expect(await tick(sim)).toEqual([]);
+    await sim.addGuest("100", { config: "memory: 99999\n" });
+    await sim.addGuest("200", { on: "pve2", kind: "ct", config: "memory: 99999\n" });
+    expect(await settle(sim)).toEqual([]);
+    expect(jobs(sim)).toHaveLength(2);
   }));
 
 test.each<[string, (sim: Simulator) => unknown]>([
   ["has less space", (sim) => fillPool(sim.node("pve2"), 0.5 * POOL_BYTES)],
-  ["lacks the memory", (sim) => sim.node("pve2").files.set("/proc/meminfo", "MemAvailable: 1000 kB\n")],
   ["has another architecture", (sim) => sim.node("pve2").write(HARDWARE, "arch aarch64")],
   ["is offline", (sim) => sim.crash("pve2")],
   [
@@ -102,11 +96,6 @@ test.each<[string, string, (sim: Simulator) => unknown]>([
   ["no node at another site", "danger", (sim) => set(sim, [forNode(SITE, "pve3"), "home"])],
   ["could saturate the uplink", "danger", (sim) => set(sim, [REPLICATE_RATE, undefined])],
   ["could not start on pve3", "danger", (sim) => editGuest(sim, "100", (text) => `${text}cores: 512\n`)],
-  [
-    "it needs 512; pve3 has too little",
-    "danger",
-    (sim) => editGuest(sim, "100", (text) => `${text}cores: 512\nmemory: 99999\n`),
-  ],
   [
     "/dev/sdb; scsi2",
     "danger",
