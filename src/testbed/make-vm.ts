@@ -1,5 +1,6 @@
 import { qm } from "../pve/guests/qm.ts";
 import { readVm } from "../pve/guests/vms.ts";
+import { hasTrait } from "../pve/traits/storage-types.ts";
 import { destroyVm } from "./destroy.ts";
 import type { CreateOptions, CreatePlan, NodePlan } from "./plan.ts";
 import { awaitTasks, unlockVm } from "./power.ts";
@@ -150,9 +151,9 @@ function cpuOption(type: string, acceptNoNested: boolean): string[] {
 
 const BELOW_V2 = /^(?:kvm64|qemu64|core2duo|Conroe|Penryn|phenom|Opteron_G[123])/;
 
-/** These storage types keep disks as files, and support snapshots only with qcow2. */
-function formatFor({ type }: CreatePlan["storage"]): string[] {
-  return ["dir", "nfs", "cifs", "glusterfs"].includes(type) ? ["--format", "qcow2"] : [];
+/** A storage that keeps disks as files supports snapshots only with qcow2. */
+function formatFor(storage: CreatePlan["storage"]): string[] {
+  return hasTrait(storage, "files") ? ["--format", "qcow2"] : [];
 }
 
 /** Shows the last percentage in qm's output. */

@@ -4,6 +4,8 @@ import { counted } from "../format.ts";
 import { pveshGet } from "../pve/ask.ts";
 import { listVms, readVm, type VmConfig, type VmRow } from "../pve/guests/vms.ts";
 import { isNodeName } from "../pve/node.ts";
+import { contentAllows, diskContent } from "../pve/traits/content-types.ts";
+import { hasTrait } from "../pve/traits/storage-types.ts";
 import { readTestbed, type Testbed, type TestbedHost, type TestVm } from "./vms.ts";
 
 export interface CreateOptions {
@@ -101,7 +103,7 @@ function chooseStorage(
     throw badStorage(wanted, `a linked clone must be on its template's storage, ${own}`);
   }
   if (name === undefined) {
-    const fit = facts.storages.filter(({ images, type }) => images && !NO_SNAPSHOTS.includes(type));
+    const fit = facts.storages.filter(({ images, type }) => images && !hasTrait({ type }, "noSnapshots"));
     const [best] = fit.sort((a, b) => b.freeGiB - a.freeGiB);
     if (best) return best;
     throw badStorage("(any)", "no storage on this host supports both VM disks and snapshots");
@@ -113,7 +115,7 @@ function chooseStorage(
       `it does not exist; the storages on this host are ${facts.storages.map((one) => one.name).join(", ")}`,
     );
   if (!storage.images) throw badStorage(name, "it does not allow VM disks, or is not active");
-  if (NO_SNAPSHOTS.includes(storage.type))
+  if (hasTrait(storage, "noSnapshots"))
     throw badStorage(name, `a storage of type ${storage.type} does not support snapshots`);
   return storage;
 }
@@ -140,9 +142,6 @@ function gibPerNode(source: CreatePlan["source"], facts: CreateFacts): number {
   const whole = facts.template?.disks.reduce((sum, { gib }) => sum + gib, 0);
   return whole ?? (facts.imageBytes ?? 0) / 2 ** 30;
 }
-
-/** The storage types that do not support snapshots, according to pve-storage. */
-const NO_SNAPSHOTS: readonly string[] = ["lvm", "iscsi", "iscsidirect", "pbs", "esxi"];
 
 function noNested(nested: boolean | undefined): UserError {
   return new UserError("E_TESTBED_NESTED", "nested virtualization is not available on this host", {
@@ -264,7 +263,8 @@ export async function readCreateFacts(
     storages: storages.map(({ storage, type, content, avail, active }) => ({
       name: storage,
       type,
-      images: content.split(",").includes("images") && active !== 0 && active !== false,
+      images:
+        contentAllows(content.split(","), diskContent({ tool: "qm" })) && active !== 0 && active !== false,
       freeGiB: (avail ?? 0) / 2 ** 30,
     })),
     freeMemoryMiB: (status.memory.available ?? status.memory.free) / 2 ** 20,

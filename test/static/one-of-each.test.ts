@@ -14,7 +14,43 @@ interface Rule {
   readonly except?: Readonly<Record<string, string>>;
 }
 
+/** Matches two of these words in a row: in an array, a string, a pattern or a chain of comparisons. */
+function listOfWords(words: string): RegExp {
+  const word = `(?<![\\w-])(?:${words})(?![\\w-])`;
+  return new RegExp(`${word}(?:",\\s*"|[,| ]|"\\s*(?:\\|\\||&&)\\s*[\\w.?]+ [!=]== "|":\\s*case ")${word}`);
+}
+
+const STORAGE_TYPES = listOfWords(
+  "dir|btrfs|lvm|lvmthin|zfspool|nfs|cifs|glusterfs|cephfs|rbd|iscsi|iscsidirect|nvmeof|drbd|pbs|esxi",
+);
+const FILE_CONTENT = listOfWords("images|iso|vztmpl|backup|snippets|import");
+const CONTENT_TYPES = new RegExp(`"images"|\\b(?:rootdir|vm-vol|vm-state|ct-vol)\\b|${FILE_CONTENT.source}`);
+
+test.each([
+  ['["nfs", "cifs"].includes(type)', true],
+  ['"btrfs dir".split(" ")', true],
+  ["/^(?:iscsi|nvmeof)$/", true],
+  ['one.type === "rbd" || one.type === "cephfs"', true],
+  ['storage.type === "lvmthin"', false],
+  ['tool === "qm" ? "images" : other', true],
+  ["`pvesm set a --content images,rootdir`", true],
+  ["/:(?:iso|vztmpl)/", true],
+  ['allowsContent(storage, "backup")', false],
+])("whether %s needs the tables of storages is recognized", (code, expected) => {
+  expect(STORAGE_TYPES.test(code) || CONTENT_TYPES.test(code)).toBe(expected);
+});
+
 const RULES: readonly Rule[] = [
+  {
+    what: "lists of storage types",
+    // The table has one type in each row, so its home is recognized by its name.
+    pattern: new RegExp(`const STORAGE_TYPES\\b|${STORAGE_TYPES.source}`),
+    home: ["pve/traits/"],
+    except: {
+      "model/storages/servers.ts": "It reads the file systems of /etc/fstab, which have similar names.",
+    },
+  },
+  { what: "content types", pattern: CONTENT_TYPES, home: ["pve/traits/"] },
   {
     what: "commands for Proxmox's programs, ZFS and corosync",
     pattern:

@@ -8,14 +8,23 @@ import { longTime, size } from "../../format.ts";
 import type { Cluster } from "../../model/cluster.ts";
 import { sendingMs } from "../../model/records/initial-syncs.ts";
 import { moveAdvice } from "../../model/storages/unreplicable.ts";
-import { isOn, listOf, type Section, setting } from "../../pve/files/section-file.ts";
+import { isOn, type Section } from "../../pve/files/section-file.ts";
 import { readSpace } from "../../pve/guests/backup-target.ts";
 import { allVolumesOf, type GuestVolume, isCloudInit, isImage, sizeOf } from "../../pve/guests/config.ts";
 import { type GuestSetup, readSetup } from "../../pve/guests/guest.ts";
 import { type CopyOptions, migrateCommand } from "../../pve/guests/guests.ts";
-import { datasetIn, isAvailableOn, isShared, ownerOfVolume, storageOf } from "../../pve/guests/storage.ts";
+import {
+  contentWith,
+  datasetIn,
+  isAvailableOn,
+  isShared,
+  ownerOfVolume,
+  storageOf,
+} from "../../pve/guests/storage.ts";
 import { holdsDisksOf, replicaStorage, snapshotsOf } from "../../pve/guests/storage-on-node.ts";
 import type { ClusterConfig, PveNode } from "../../pve/nodes.ts";
+import { GUEST_DISKS } from "../../pve/traits/content-types.ts";
+import { hasTrait, typesWith } from "../../pve/traits/storage-types.ts";
 import { withSafeRate } from "../replication/plan.ts";
 import { viewFrom } from "./failback.ts";
 import { refusal, refuseAll } from "./refusals.ts";
@@ -144,11 +153,6 @@ function bytesIn(volumes: readonly GuestVolume[]): number {
   return volumes.reduce((sum, volume) => sum + sizeOf(volume), 0);
 }
 
-const FILE_TYPES = ["dir", "btrfs"];
-/** In the order of preference. */
-const RAW_TYPES = ["lvmthin", "lvm", ...FILE_TYPES];
-const LOCAL_TYPES = ["zfspool", ...RAW_TYPES];
-
 function whyImmovable({ config, guest }: Route, volume: GuestVolume) {
   const { slot, volid, role, isCdrom } = volume;
   const { id, home, tool } = guest;
@@ -163,13 +167,13 @@ function whyImmovable({ config, guest }: Route, volume: GuestVolume) {
       fix: `pvesm set ${storage.id} --disable 0`,
     };
   if (owner !== id) return { why: `${volid} belongs to guest ${owner}`, fix: `detach ${slot}` };
-  if (!LOCAL_TYPES.includes(type))
+  if (!hasTrait(storage, "local"))
     return { why: `Proxmox cannot copy ${slot} from a storage of the type ${type}`, fix: move };
   if (/[:/]base(?:vol)?-[^/]+\//.test(volid))
     return { why: `Proxmox cannot copy ${slot}, which is a linked clone`, fix: move };
   const snapshots = role === "memory" || isCdrom ? [] : snapshotsOf(guest, volid);
   const isInImage = volid.endsWith(".qcow2") && !isOn(storage, "snapshot-as-volume-chain");
-  if (snapshots.length === 0 || isInImage || type === "zfspool" || type === "btrfs") return undefined;
+  if (snapshots.length === 0 || isInImage || hasTrait(storage, "sendsSnapshots")) return undefined;
   return {
     why: `Proxmox cannot copy a disk with snapshots from ${storage.id}`,
     fix: `if you no longer need them, on ${home}: ${snapshots.map((name) => `${tool} delsnapshot ${id} ${name}`).join("; ")}`,
@@ -183,9 +187,10 @@ function isMirrored({ slot, role, isCdrom }: GuestVolume): boolean {
 
 /** The types of storage that can import a volume. */
 function importersOf({ config, guest }: Route, { volid }: GuestVolume): readonly string[] {
-  const { type } = storageOf(config.storages, volid) ?? {};
-  if (type === "zfspool" || (type === "btrfs" && snapshotsOf(guest, volid).length > 0)) return [type];
-  return /\.(?:qcow2|vmdk|subvol)$/.test(volid) ? FILE_TYPES : RAW_TYPES;
+  const { type = "" } = storageOf(config.storages, volid) ?? {};
+  const hasOwnFormat = !hasTrait({ type }, "importsRaw") || snapshotsOf(guest, volid).length > 0;
+  if (hasTrait({ type }, "sendsSnapshots") && hasOwnFormat) return [type];
+  return typesWith(/\.(?:qcow2|vmdk|subvol)$/.test(volid) ? "importsImages" : "importsRaw");
 }
 
 /** Prefers the volumes' own storage, and then one of the same kind that has room. */
@@ -200,7 +205,7 @@ function chooseStorage(
   const own = storageOf(config.storages, volid);
   const takes = ({ type = "" }: Section) =>
     volumes.every((one) =>
-      (isLive && isMirrored(one) ? LOCAL_TYPES : importersOf(route, one)).includes(type),
+      (isLive && isMirrored(one) ? typesWith("local") : importersOf(route, one)).includes(type),
     );
   const usable = config.storages.filter(
     (one) =>
@@ -210,7 +215,7 @@ function chooseStorage(
       holdsDisksOf(one, guest) &&
       takes(one),
   );
-  const rank = ({ type = "" }: Section) => (type === own?.type ? -1 : LOCAL_TYPES.indexOf(type));
+  const rank = ({ type = "" }: Section) => (type === own?.type ? -1 : typesWith("local").indexOf(type));
   const roomy = usable
     .filter(({ id }) => (free.get(id) ?? 0) >= bytesIn(volumes))
     .sort((a, b) => rank(a) - rank(b));
@@ -246,10 +251,9 @@ function viaDirectory({ config, guest, target }: Route, volumes: readonly GuestV
       [guest.home, target.name].every((node) => isAvailableOn(one, node)),
   );
   if (!common) return `add a storage of the same kind to ${target.name}`;
-  const content = new Set([...listOf(setting(common, "content")), "images", "rootdir"]);
   const first = holdsDisksOf(common, guest)
     ? []
-    : [`pvesm set ${common.id} --content ${[...content].join()}`];
+    : [`pvesm set ${common.id} --content ${contentWith(common, GUEST_DISKS)}`];
   const onZfs = volumes.filter(({ volid }) => storageOf(config.storages, volid)?.type === "zfspool");
   if (first.length + onZfs.length === 0) return `on ${target.name}: pvesm status`;
   return `use the directory ${common.id} if it has room, ${moveAdvice(guest, onZfs, common.id, first)}`;

@@ -6,6 +6,7 @@ import { parseVolume, type Volume, volumesOf } from "../../pve/guests/renumber-c
 import { isAvailableOn, listVolumes } from "../../pve/guests/storage.ts";
 import { holdsDisksOf } from "../../pve/guests/storage-on-node.ts";
 import { listStopped } from "../../pve/guests/vms.ts";
+import { hasTrait } from "../../pve/traits/storage-types.ts";
 
 /** A guest of the joining host. */
 export interface LocalGuest extends GuestId, GuestConfig {
@@ -22,15 +23,12 @@ export interface GuestFacts {
   readonly stored: ReadonlyMap<string, readonly Volume[] | string>;
 }
 
-/** The storage types on which tailmox renames disks (docs/facts/proxmox.md#another-number). */
-export const RENAMING = ["dir", "zfspool", "lvmthin"];
-
 /** Reads what decides whether the guests of a standalone host can be renumbered. */
 export async function readGuestFacts(reader: Reader, node: string): Promise<GuestFacts> {
   const storages = await readStorages(reader);
   const renaming = storages.filter(
     (storage) =>
-      RENAMING.includes(storage.type ?? "") &&
+      hasTrait(storage, "renumbers") &&
       (holdsDisksOf(storage, { tool: "qm" }) || holdsDisksOf(storage, { tool: "pct" })),
   );
   const lists = renaming.map(async (storage) => {

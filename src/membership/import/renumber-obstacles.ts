@@ -5,7 +5,8 @@ import { moveVolumeCommand } from "../../pve/guests/guest.ts";
 import type { Volume } from "../../pve/guests/renumber-config.ts";
 import { storageOf } from "../../pve/guests/storage.ts";
 import { holdsDisksOf } from "../../pve/guests/storage-on-node.ts";
-import { allVolumes, type GuestFacts, type LocalGuest, placeOf, RENAMING } from "./guest-facts.ts";
+import { hasTrait } from "../../pve/traits/storage-types.ts";
+import { allVolumes, type GuestFacts, type LocalGuest, placeOf } from "./guest-facts.ts";
 import { isOnNetwork } from "./same-storage.ts";
 import { chainSnapshots } from "./volume-chains.ts";
 
@@ -49,7 +50,7 @@ function volumeObstacles(facts: GuestFacts, guest: LocalGuest, volume: Volume): 
   const disk = `its disk ${volume.id}`;
   const forget = `if the disk is gone, remove it from ${fileOf(guest)}`;
   if (!storage) return [{ why: `${disk} is on a storage that is not configured`, fix: forget }];
-  if (!RENAMING.includes(storage.type ?? "")) {
+  if (!hasTrait(storage, "renumbers")) {
     const why = `${disk} is on a storage of type ${storage.type}, where tailmox cannot rename disks`;
     const move = `move it to ZFS, LVM-thin or a directory: ${moveCommand(guest, volume)}`;
     // A rescan attaches the disks of every guest with this VMID, and moving one deletes the original.

@@ -1,8 +1,9 @@
 import { isIP, isIPv4 } from "node:net";
 import { inTailnetRange, isPrivate } from "../../ip.ts";
-import { LOCAL_TYPES, serversOf } from "../../model/storages/servers.ts";
+import { serversOf } from "../../model/storages/servers.ts";
 import { isOn, listOf, type Section, setting } from "../../pve/files/section-file.ts";
 import { isSameLocation } from "../../pve/guests/storage-location.ts";
+import { hasTrait } from "../../pve/traits/storage-types.ts";
 
 /** The result of probing the storage servers. */
 export interface SeenServers {
@@ -19,7 +20,7 @@ export const NOTHING_SEEN: SeenServers = { by: "", same: new Set(), answering: n
 
 /** Whether other hosts can use the same storage. */
 export function isOnNetwork(storage: Section): boolean {
-  return !LOCAL_TYPES.includes(storage.type ?? "") || isOn(storage, "shared");
+  return !hasTrait(storage, "local") || isOn(storage, "shared");
 }
 
 /**

@@ -13,6 +13,7 @@ import { datasetIn, datasetOf, isShared, ownerOfVolume, storageOf } from "../../
 import { findClash, replicaStorage } from "../../pve/guests/storage-on-node.ts";
 import { type ClusterConfig, ownerOf } from "../../pve/nodes.ts";
 import type { ReplicaId } from "../../pve/replication/jobs.ts";
+import { fileContentOf } from "../../pve/traits/content-types.ts";
 import { isThin } from "../../storage/volume-names.ts";
 import { type Storages, whyUnreplicable } from "../storages/unreplicable.ts";
 
@@ -62,7 +63,7 @@ export function replicatedGuest(setup: GuestSetup, cluster: Storages, target: st
     if (clash) refuse(clash);
     else if (/^(?:0|off|no|false)$/i.test(options.get("replicate") ?? "")) reasons.set(volid, "replicate=0");
     else if (storage && isShared(storage)) reasons.set(volid, "on shared storage");
-    else if (storage && UNOWNED.test(volid))
+    else if (storage && fileContentOf(volid))
       reasons.set(volid, `an image that belongs to no guest, so ${target} needs its own copy`);
     else if (storage && owner !== id) reasons.set(volid, `it belongs to guest ${owner}`);
     else if (obstacle) refuse(obstacle);
@@ -102,9 +103,6 @@ export function replicatedGuest(setup: GuestSetup, cluster: Storages, target: st
     snapshots: [...snapshots, "__base__"],
   };
 }
-
-/** ISO images and other files that a guest may use as a disk, but that Proxmox's job passes over. */
-const UNOWNED = /^[^:]+:(?:iso|vztmpl|import|snippets)\//;
 
 const BACK_UP = "back it up to a Proxmox Backup Server at another site";
 

@@ -3,13 +3,14 @@
 import { type Section, setting } from "../../pve/files/section-file.ts";
 import { isConfiguredFor, isShared } from "../../pve/guests/storage.ts";
 import { mountOf } from "../../pve/guests/storage-location.ts";
+import { hasTrait } from "../../pve/traits/storage-types.ts";
 import { sameName } from "../../pve/types.ts";
 import type { ClusterFacts } from "../guests/cluster-facts.ts";
 import type { Observer } from "../records/storages.ts";
 import { STORAGE_SERVER } from "../settings/keys.ts";
 import type { Setting } from "../settings/settings.ts";
 import { isSameSite, siteOf } from "../sites/sites.ts";
-import { allServersOf, baseOf, isCeph } from "./servers.ts";
+import { allServersOf, baseOf } from "./servers.ts";
 
 export type Machine =
   | { readonly kind: "node"; readonly node: string }
@@ -53,7 +54,7 @@ function detectedBacking(cluster: ClusterFacts, storage: Section, user: string |
   const users = cluster.observers.filter(({ id }) => isConfiguredFor(storage, id));
   return {
     machines: hosts.length > 0 ? hosts.map((host) => locate(cluster, host, users)) : [UNKNOWN],
-    needsMajority: isCeph(storage),
+    needsMajority: hasTrait(storage, "ceph"),
     isOnTailnet: hosts.some((host) => isOnTailnet(cluster, host)),
   };
 }

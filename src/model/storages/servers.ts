@@ -7,12 +7,10 @@ import { TRY_PORTS } from "../../host/programs.ts";
 import { trim, unix } from "../../host/unix-text.ts";
 import { listOf, type Section, setting } from "../../pve/files/section-file.ts";
 import { storageOf } from "../../pve/guests/storage.ts";
-import { mountOf, USAGE_SETTINGS } from "../../pve/guests/storage-location.ts";
+import { mountOf } from "../../pve/guests/storage-location.ts";
+import { hasTrait, SERVER_SETTINGS, storageTypeOf, USAGE_SETTINGS } from "../../pve/traits/storage-types.ts";
 import type { ClusterFacts } from "../guests/cluster-facts.ts";
 import { type Observer, SERVER_NAME } from "../records/storages.ts";
-
-/** These types are on a node's own disks, and Proxmox expects one of the same name on each node. */
-export const LOCAL_TYPES = ["dir", "btrfs", "lvm", "lvmthin", "zfspool"];
 
 /** A storage's server. It is working if one of these ports responds. */
 export interface StorageServer {
@@ -20,27 +18,13 @@ export interface StorageServer {
   readonly ports: readonly number[];
 }
 
-/** The default ports of Proxmox's storage plugins. */
-const PORTS: Readonly<Record<string, readonly number[]>> = {
-  nfs: [2049],
-  cifs: [445],
-  glusterfs: [24007],
-  pbs: [8007],
-  esxi: [443],
-  iscsi: [3260],
-  iscsidirect: [3260],
-  zfs: [3260],
-  rbd: [3300, 6789],
-  cephfs: [3300, 6789],
-};
-
 /** The servers that a storage's settings name. For an unknown type, every IP address in them counts. */
 export function serversOf(storage: Section): StorageServer[] {
-  if (LOCAL_TYPES.includes(storage.type ?? "")) return [];
-  const known = PORTS[storage.type ?? ""];
+  if (hasTrait(storage, "local")) return [];
+  const known = storageTypeOf(storage)?.ports;
   const own = Number(setting(storage, "port"));
   return storage.settings.flatMap(([key, value]) => {
-    if (USAGE_SETTINGS.includes(key) || (known && !/^(?:server2?|portal|monhost)$/.test(key))) return [];
+    if (USAGE_SETTINGS.includes(key) || (known && !SERVER_SETTINGS.includes(key))) return [];
     return listOf(value).flatMap((entry): StorageServer[] => {
       const [, inBrackets, plain, behind] = /^(?:\[([\da-f:.]+)\]|([^:]+))(?::(\d+))?$/i.exec(entry) ?? [];
       const host = isIP(entry) ? entry : (inBrackets ?? plain);
@@ -58,7 +42,7 @@ export function allServersOf({ storages, cephConf }: ClusterFacts, storage: Sect
   const monitors = (unix(/^\s*mon[ _-]host\s*=([^#\n]*)/m).exec(cephConf)?.[1] ?? "")
     .replace(/\[?\bv[12]:|\/\d+/g, "")
     .replace(/(:(?:3300|6789))\]/g, "$1");
-  const isOwnCeph = isCeph(base) && setting(base, "monhost") === undefined;
+  const isOwnCeph = hasTrait(base, "ceph") && setting(base, "monhost") === undefined;
   return serversOf(isOwnCeph ? { ...base, settings: [["monhost", monitors]] } : base).filter(({ host }) =>
     SERVER_NAME.test(host),
   );
@@ -67,10 +51,6 @@ export function allServersOf({ storages, cephConf }: ClusterFacts, storage: Sect
 /** The storage whose LUN holds an LVM storage, or else the storage itself. */
 export function baseOf(storages: readonly Section[], storage: Section): Section {
   return storageOf(storages, setting(storage, "base") ?? "") ?? storage;
-}
-
-export function isCeph({ type }: Section): boolean {
-  return type === "rbd" || type === "cephfs";
 }
 
 /** Finds the shares in lines of /etc/fstab or /proc/mounts, except those that Proxmox mounts for its storages. */
@@ -85,7 +65,12 @@ export function parseMounts(text: string, storages: readonly Section[]): Observe
         ?.replace(/[[\]]/g, "") ?? "";
     const id = line.parse(target.replaceAll("\\040", " ").replace(/(?<=.)\/+$/, ""));
     if (!kind || !SERVER_NAME.test(host) || managed.includes(id)) return [];
-    return [[id, { id, host, ports: PORTS[kind === "smb" ? "cifs" : kind] ?? [22] }] as const];
+    return [
+      [
+        id,
+        { id, host, ports: storageTypeOf({ type: kind === "smb" ? "cifs" : kind })?.ports ?? [22] },
+      ] as const,
+    ];
   });
   return [...new Map(mounts).values()].sort((a, b) => (a.id < b.id ? -1 : 1));
 }

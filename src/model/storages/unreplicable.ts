@@ -8,7 +8,7 @@ import { isOn, type Section, setting } from "../../pve/files/section-file.ts";
 import { isThinStorage } from "../../pve/files/thin-storages.ts";
 import { type GuestVolume, isReplicated, volumesOf } from "../../pve/guests/config.ts";
 import { type GuestSetup, moveVolumeCommand } from "../../pve/guests/guest.ts";
-import { isAvailableOn, isShared, storageOf, zfsPoolOf } from "../../pve/guests/storage.ts";
+import { contentWith, isAvailableOn, isShared, storageOf, zfsPoolOf } from "../../pve/guests/storage.ts";
 import {
   findClash,
   holdsDisksOf,
@@ -18,6 +18,7 @@ import {
   thinStoragesOn,
 } from "../../pve/guests/storage-on-node.ts";
 import type { ClusterConfig } from "../../pve/nodes.ts";
+import { GUEST_DISKS } from "../../pve/traits/content-types.ts";
 import { poolOf } from "../../storage/volume-names.ts";
 import { isSplitByRename, MERGE_ADVICE } from "./renamed-storage.ts";
 
@@ -150,7 +151,7 @@ function backUp(target: string, otherwise?: string) {
 
 function thinAdvice(storages: readonly Section[], target: string) {
   const [own] = thinStoragesOn(storages, target);
-  if (own) return { fix: `pvesm set ${own.id} --disable 0 --content images,rootdir` };
+  if (own) return { fix: `pvesm set ${own.id} --disable 0 --content ${contentWith(own, GUEST_DISKS)}` };
   return backUp(target, `create a thin pool on a spare disk of ${target} (Disks > LVM-Thin)`);
 }
 

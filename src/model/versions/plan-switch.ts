@@ -3,7 +3,7 @@
 import type { UserError } from "../../errors.ts";
 import { clock } from "../../host/clock.ts";
 import type { GuestConfig } from "../../pve/guests/config.ts";
-import { parseGuestConfig, systemDiskOf, volumesOf } from "../../pve/guests/config.ts";
+import { isImage, parseGuestConfig, systemDiskOf, volumesOf } from "../../pve/guests/config.ts";
 import type { GuestSetup } from "../../pve/guests/guest.ts";
 import { jobsOf } from "../../pve/replication/jobs.ts";
 import { guestOfDisk, isThin } from "../../storage/volume-names.ts";
@@ -120,8 +120,7 @@ export async function planSwitch(
       .filter(({ volid, storage }) => storage && !point.disks.some(({ setting }) => setting?.volid === volid))
       .filter(
         ({ volid, dataset }) =>
-          !volid.includes(":iso/") &&
-          !point.disks.some(({ setting, volume }) => setting && volume === dataset),
+          !isImage({ volid }) && !point.disks.some(({ setting, volume }) => setting && volume === dataset),
       )
       .map(({ slot, volid }) => `${slot} (${volid}) is not part of the point, and becomes an unused disk.`),
   ];

@@ -3,6 +3,7 @@
 import { z } from "zod";
 import type { Argv, Reader } from "../../host/host.ts";
 import { pveshGet } from "../ask.ts";
+import { isGuestContent } from "../traits/content-types.ts";
 import { volumeName } from "./storage.ts";
 
 interface Restore {
@@ -30,7 +31,7 @@ export function liveRestoreCommand({ vmid, backup, storage }: Restore): Argv {
   return ["qmrestore", backup, vmid, "--storage", storage, "--force", "1", "--live-restore", "1"];
 }
 
-const volumesJson = z.array(z.object({ volid: z.string(), content: z.string().default("images") }));
+const volumesJson = z.array(z.object({ volid: z.string(), content: z.string().optional() }));
 
 /** The disks on a storage that belong to a VMID. Throws if the storage cannot be listed. */
 export async function listOwned(
@@ -43,7 +44,7 @@ export async function listOwned(
       // The same storage may hold the guest's backups.
       .filter(
         ({ volid, content }) =>
-          ["images", "rootdir"].includes(content) && volumeName(volid).includes(`-${vmid}-`),
+          (content === undefined || isGuestContent(content)) && volumeName(volid).includes(`-${vmid}-`),
       )
       .map(({ volid }) => volid)
   );

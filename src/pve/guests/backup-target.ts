@@ -6,6 +6,8 @@ import { lastLines, size } from "../../format.ts";
 import type { Reader } from "../../host/host.ts";
 import { pveshGet } from "../ask.ts";
 import { listOf } from "../files/section-file.ts";
+import { contentAllows, diskContent } from "../traits/content-types.ts";
+import { hasTrait } from "../traits/storage-types.ts";
 import { disksOf, type GuestConfig, isSet, sizeOf, volumesOf } from "./config.ts";
 import type { GuestSetup } from "./guest.ts";
 
@@ -38,9 +40,6 @@ export function readSpace(node: Reader): Promise<Space[] | string> {
   );
 }
 
-/** The disks are restored under a spare VMID, so the storage has to be one on which Proxmox can rename them. */
-const RENAMING_TYPES = "btrfs cifs dir glusterfs lvm lvmthin nfs rbd zfspool".split(" ");
-
 /**
  * Prefers a storage that the guest uses, because the failback then needs no other, and then the local one with the most
  * space. A backup does not say how full its disks are, and a thin pool that runs full damages every guest on it, so the
@@ -55,11 +54,12 @@ export function chooseTarget(
 ): RestoreTarget {
   if (typeof spaces === "string")
     return { why: `the storages of ${node} could not be read: ${spaces}`, fix: `on ${node}: pvesm status` };
-  const content = guest.tool === "qm" ? "images" : "rootdir";
   const used = disksOf(guest).map(({ storageId }) => storageId);
   const isUsed = ({ storage }: Space) => Number(used.includes(storage));
   const usable = spaces
-    .filter((one) => one.active && RENAMING_TYPES.includes(one.type) && listOf(one.content).includes(content))
+    // The disks are restored under a spare VMID, so Proxmox has to be able to rename them.
+    .filter((one) => one.active && hasTrait(one, "renames"))
+    .filter(({ content }) => contentAllows(listOf(content), diskContent(guest)))
     .filter(({ storage }) => storage === (restoreTo ?? storage))
     .sort((a, b) => a.shared - b.shared || isUsed(b) - isUsed(a) || b.avail - a.avail);
   const [largest] = usable.toSorted((a, b) => b.avail - a.avail);

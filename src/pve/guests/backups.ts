@@ -5,11 +5,11 @@ import { reasonOf } from "../../errors.ts";
 import { lastLines } from "../../format.ts";
 import type { Reader } from "../../host/host.ts";
 import { pveshGet } from "../ask.ts";
-import { listOf, type Section, setting } from "../files/section-file.ts";
+import { type Section, setting } from "../files/section-file.ts";
 import { type RestoreTarget, savedDisks } from "./backup-target.ts";
 import { disksOf, type GuestConfig } from "./config.ts";
 import type { GuestSetup } from "./guest.ts";
-import { isAvailableOn } from "./storage.ts";
+import { allowsContent, isAvailableOn } from "./storage.ts";
 
 export interface Backup {
   readonly volid: string;
@@ -87,8 +87,7 @@ export async function listBackups(node: Reader, storages: readonly Section[]) {
 }
 
 export function holdsBackups(storage: Section): boolean {
-  const content = setting(storage, "content");
-  return content === undefined ? storage.type === "pbs" : listOf(content).includes("backup");
+  return allowsContent(storage, "backup");
 }
 
 /** Every node has the storage "local", which usually holds no backups. This saves a call of pvesh for it. */

@@ -5,6 +5,7 @@
  */
 
 import { unix } from "../../host/unix-text.ts";
+import { fileContentOf } from "../traits/content-types.ts";
 
 /** LXC's own keys, which begin with "lxc.", may be repeated. Their values are joined by newlines. */
 export type Settings = ReadonlyMap<string, string>;
@@ -204,7 +205,7 @@ export function disksOf(config: Pick<GuestConfig, "settings">): GuestVolume[] {
 
 /** Whether a volume is an image from a storage's ISO directory. It may be attached as a disk, and belongs to no guest. */
 export function isImage({ volid }: Pick<GuestVolume, "volid">): boolean {
-  return /^[\w.-]+:iso\//.test(volid);
+  return fileContentOf(volid) === "iso";
 }
 
 /** Whether a volume is a drive that Proxmox generates for cloud-init at every start. */

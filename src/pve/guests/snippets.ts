@@ -6,6 +6,7 @@ import { lastLines } from "../../format.ts";
 import type { Reader } from "../../host/host.ts";
 import { unix } from "../../host/unix-text.ts";
 import { listOf, type Section, setting } from "../files/section-file.ts";
+import { defaultDirectoryOf } from "../traits/content-types.ts";
 import type { GuestConfig } from "./config.ts";
 import { storageOf } from "./storage.ts";
 import { mountOf } from "./storage-location.ts";
@@ -43,7 +44,7 @@ function snippetFolder(storage: Section): string | undefined {
   const own = listOf(setting(storage, "content-dirs")).find((one) => one.startsWith("snippets="));
   return (
     base &&
-    `${base.replace(/\/+$/, "")}/${own?.slice("snippets=".length).replace(/^\/+|\/+$/g, "") ?? "snippets"}`
+    `${base.replace(/\/+$/, "")}/${own?.slice("snippets=".length).replace(/^\/+|\/+$/g, "") ?? defaultDirectoryOf("snippets")}`
   );
 }
 

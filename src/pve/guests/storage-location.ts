@@ -5,21 +5,14 @@
 
 import { unix } from "../../host/unix-text.ts";
 import { listOf, type Section, setting } from "../files/section-file.ts";
+import { defaultDirectoryOf } from "../traits/content-types.ts";
+import { hasTrait, storageTypeOf, USAGE_SETTINGS } from "../traits/storage-types.ts";
 import { isShared } from "./storage.ts";
 
 /** Whether two storages differ only in how they are used. */
 export function isSameLocation(one: Section, other: Section): boolean {
   return one.type === other.type && identityOf(one) === identityOf(other);
 }
-
-/** These settings control how a storage is used. All others identify it, which is the safe assumption for unknown types. */
-export const USAGE_SETTINGS = [
-  ...["content", "nodes", "disable", "prune-backups", "max-protected-backups", "maxfiles", "bwlimit"],
-  ...["format", "preallocation", "snapshot-as-volume-chain", "options", "smbversion", "fuse", "krbd"],
-  ...["mkdir", "create-base-path", "create-subdirs", "is_mountpoint", "nocow", "sparse", "blocksize"],
-  ...["saferemove", "saferemove_throughput", "saferemove-stepsize", "tagged_only", "nowritecache"],
-  ...["fingerprint", "skip-cert-verification"],
-];
 
 function identityOf(storage: Section): string {
   const effective = {
@@ -38,11 +31,8 @@ function identityOf(storage: Section): string {
 /** A storage's mount point, or undefined if it has none. */
 export function mountOf(storage: Section): string | undefined {
   const path = setting(storage, "path");
-  return path ?? (MOUNTED.includes(storage.type ?? "") ? `/mnt/pve/${storage.id}` : undefined);
+  return path ?? (hasTrait(storage, "mounted") ? `/mnt/pve/${storage.id}` : undefined);
 }
-
-/** These types are mounted at /mnt/pve/ID unless a path is set. */
-const MOUNTED = ["nfs", "cifs", "glusterfs", "cephfs"];
 
 function defaultsOf(storage: Section): Readonly<Record<string, string>> {
   switch (storage.type) {
@@ -50,18 +40,8 @@ function defaultsOf(storage: Section): Readonly<Record<string, string>> {
       return { mountpoint: `/${setting(storage, "pool")}` };
     case "zfs":
       return { "zfs-base-path": ZVOL_DIRECTORIES[setting(storage, "iscsiprovider") ?? ""] ?? "/dev" };
-    case "cifs":
-      return { subdir: "/" };
-    case "cephfs":
-      return { subdir: "/", username: "admin" };
-    case "rbd":
-      return { pool: "rbd", username: "admin" };
-    case "pbs":
-      return { port: "8007", username: "root@pam" };
-    case "esxi":
-      return { port: "443" };
     default:
-      return {};
+      return storageTypeOf(storage)?.defaults ?? {};
   }
 }
 
@@ -72,15 +52,18 @@ function canonical(key: string, value: string): string {
   if (PATHS.includes(key)) return value.replace(/\/+/g, "/").replace(/\/$/, "");
   if (key === "server") return value.toLowerCase();
   if (key === "portal") return value.replace(unix(/^([^:]+|\[.*\]):3260$/), "$1");
+  if (key === "portals")
+    return listOf(value)
+      .map((one) => one.replace(/:4420$/, ""))
+      .toSorted()
+      .join();
   if (key === "monhost") return listOf(value).toSorted().join();
   if (key !== "content-dirs") return value;
-  const overrides = listOf(value).filter((one) => !DEFAULT_DIRECTORIES.includes(one));
+  const overrides = listOf(value).filter((one) => {
+    const [content = "", directory] = one.split("=");
+    return directory !== defaultDirectoryOf(content);
+  });
   return overrides.toSorted().join();
 }
 
 const PATHS = ["path", "mountpoint", "export", "subdir", "zfs-base-path"];
-
-const DEFAULT_DIRECTORIES = [
-  ...["images=images", "rootdir=private", "iso=template/iso", "vztmpl=template/cache"],
-  ...["backup=dump", "snippets=snippets", "import=import"],
-];

@@ -2,7 +2,7 @@
 
 import type { LvName } from "../../storage/thin/list.ts";
 import { THIN_PREFIX } from "../../storage/volume-names.ts";
-import { isOn, listOf, type Section, setting } from "../files/section-file.ts";
+import { isOn, type Section, setting } from "../files/section-file.ts";
 import {
   type Alias,
   aliasesIn,
@@ -11,6 +11,7 @@ import {
   type Storage,
   storagesOf,
 } from "../files/thin-storages.ts";
+import { diskContent } from "../traits/content-types.ts";
 import {
   allVolumesOf,
   disksOf,
@@ -25,6 +26,7 @@ import {
 } from "./config.ts";
 import { configPath, type GuestId, type GuestSetup } from "./guest.ts";
 import {
+  allowsContent,
   datasetIn,
   isAvailableOn,
   isConfiguredFor,
@@ -47,9 +49,7 @@ export function thinStoragesOn(storages: readonly Storage[], node: string): Stor
 
 /** Whether a storage allows the disks of VMs, or of containers. Proxmox lists only the content that it allows. */
 export function holdsDisksOf(storage: Section, { tool }: Pick<GuestId, "tool">): boolean {
-  return listOf(setting(storage, "content") ?? "images,rootdir").includes(
-    tool === "qm" ? "images" : "rootdir",
-  );
+  return allowsContent(storage, diskContent({ tool }));
 }
 
 /** The storage that takes the replicas of one that the node does not have. */

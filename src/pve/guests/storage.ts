@@ -7,14 +7,13 @@ import { guestOfDisk, isThin, THIN_PREFIX } from "../../storage/volume-names.ts"
 import { pveshGet } from "../ask.ts";
 import { isOn, listOf, type Section, setting, withSetting } from "../files/section-file.ts";
 import { isThinStorage, thinNameOf } from "../files/thin-storages.ts";
+import { type Content, contentAllows, GUEST_DISKS, widenedContent } from "../traits/content-types.ts";
+import { hasTrait, storageTypeOf } from "../traits/storage-types.ts";
 import { allVolumesOf, disksOf, type GuestConfig, isReplicated } from "./config.ts";
-
-/** Proxmox treats these types as shared whatever the entry says. "glusterfs" exists up to Proxmox VE 8. */
-const SHARED_TYPES = "cephfs cifs drbd glusterfs iscsi iscsidirect nfs pbs rbd zfs".split(" ");
 
 /** Whether all nodes that have the storage see the same volumes on it. */
 export function isShared(storage: Section): boolean {
-  return SHARED_TYPES.includes(storage.type ?? "") || isOn(storage, "shared");
+  return hasTrait(storage, "shared") || isOn(storage, "shared");
 }
 
 /** Whether the storage is configured for a node, even if it is disabled. One without a node list is for all nodes. */
@@ -31,26 +30,29 @@ export function isAvailableOn(storage: Section, node: string): boolean {
 /** Offers a storage to one more node, with the content types that the node's `own` entry for it has allowed. */
 export function extendedTo(storage: Section, node: string, own: Section): Section {
   const allowed = contentTypesOf(storage);
-  const added = contentTypesOf(own).filter((kind) => !allowed.includes(kind));
-  const wider =
-    added.length > 0 ? withSetting(storage, "content", [...allowed, ...added].join(",")) : storage;
+  const united = widenedContent(allowed, contentTypesOf(own));
+  const wider = united.length > allowed.length ? withSetting(storage, "content", united.join(",")) : storage;
   return isConfiguredFor(storage, node)
     ? wider
     : withSetting(wider, "nodes", [...listOf(setting(storage, "nodes")), node].join(","));
 }
 
-/** A storage without a `content` line has the default of its type (docs/facts/proxmox.md#storage-defaults). */
+/** A storage without a `content` line has the default of its type (docs/facts/proxmox.md#content-types). */
 function contentTypesOf(storage: Section): string[] {
-  const byDefault = DEFAULT_CONTENT.find(([, types]) => types.includes(storage.type ?? ""))?.[0];
-  return listOf(setting(storage, "content") ?? byDefault).filter((kind) => kind !== "none");
+  const line = setting(storage, "content");
+  // Most plugins of other vendors hold guests, and Proxmox has the last word when one starts.
+  if (line === undefined) return [...(storageTypeOf(storage)?.content ?? widenedContent([], GUEST_DISKS))];
+  return [...new Set(listOf(line))].filter((kind) => kind !== "none");
 }
 
-const DEFAULT_CONTENT: readonly (readonly [content: string, types: readonly string[]])[] = [
-  ["images,rootdir", ["dir", "btrfs", "lvmthin", "zfspool"]],
-  ["images", ["lvm", "nfs", "cifs", "glusterfs", "iscsi", "iscsidirect", "rbd", "zfs"]],
-  ["backup", ["pbs", "cephfs"]],
-  ["import", ["esxi"]],
-];
+export function allowsContent(storage: Section, content: Content): boolean {
+  return contentAllows(contentTypesOf(storage), content);
+}
+
+/** The value for `pvesm set --content` with which a storage allows these types too, and loses none. */
+export function contentWith(storage: Section, wanted: readonly Content[]): string {
+  return widenedContent(contentTypesOf(storage), wanted).join(",");
+}
 
 /** Returns undefined for a path, and for a storage that is not configured. */
 export function storageOf(storages: readonly Section[], volid: string): Section | undefined {

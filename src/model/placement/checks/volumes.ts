@@ -1,6 +1,6 @@
 /** Decides from which data a guest starts on a node, and which of its volumes stay behind. */
 
-import { isOn, listOf, type Section, setting } from "../../../pve/files/section-file.ts";
+import { isOn, type Section, setting } from "../../../pve/files/section-file.ts";
 import { backedUpDisks } from "../../../pve/guests/backups.ts";
 import {
   disksOf,
@@ -15,6 +15,8 @@ import {
 } from "../../../pve/guests/config.ts";
 import type { GuestSetup } from "../../../pve/guests/guest.ts";
 import {
+  allowsContent,
+  contentWith,
   datasetOf,
   isConfiguredFor,
   isShared,
@@ -24,6 +26,8 @@ import {
 } from "../../../pve/guests/storage.ts";
 import { replicaStorage, volidOn } from "../../../pve/guests/storage-on-node.ts";
 import { jobsOf } from "../../../pve/replication/jobs.ts";
+import { diskContent, genericContent } from "../../../pve/traits/content-types.ts";
+import { hasTrait } from "../../../pve/traits/storage-types.ts";
 import { isThin } from "../../../storage/volume-names.ts";
 import { findReplica } from "../../disks/probed.ts";
 import type { ClusterFacts } from "../../guests/cluster-facts.ts";
@@ -311,25 +315,14 @@ function whyNotStorage(context: Context, own: Section, volume: GuestVolume): Mis
       return { ...withoutReplica(context, volume), why: missing.why };
     return { ...missing, fix: `set up that storage on ${node.name}, then: ${missing.fix}` };
   }
-  const needed = isImage(volume) ? "iso" : contentOf(guest);
-  if (allows(storage, needed)) return undefined;
+  const needed = isImage(volume) ? "iso" : diskContent(guest);
+  // Proxmox writes the line for every storage. An entry without it is left to the start.
+  if (setting(storage, "content") === undefined || allowsContent(storage, needed)) return undefined;
   return refuse(
-    `does not allow the content type ${needed}`,
-    `--content ${setting(storage, "content")},${needed}`,
+    `does not allow the content type ${genericContent(needed)}`,
+    `--content ${contentWith(storage, [needed])}`,
   );
 }
-
-function contentOf({ tool }: GuestSetup): string {
-  return tool === "qm" ? "images" : "rootdir";
-}
-
-function allows(storage: Section, content: string): boolean {
-  const listed = listOf(setting(storage, "content"));
-  return listed.length === 0 || listed.includes(content);
-}
-
-/** The types of storage on which the probe of files looks for volumes. */
-const FILE_STORAGES = ["cephfs", "cifs", "dir", "glusterfs", "nfs"];
 
 /** A block storage that nobody has listed is taken at its word, as Proxmox takes it. */
 function locateShared({ node }: Context, { volid }: GuestVolume, { id, type = "" }: Section): Presence {
@@ -339,7 +332,7 @@ function locateShared({ node }: Context, { volid }: GuestVolume, { id, type = ""
   if (typeof listed === "string")
     return { why: `${node.name} cannot list the storage ${id}: ${listed}`, fix, isUnknown: true };
   // A share hangs when its server fails together with the guest's site.
-  if (!listed && kind === undefined && FILE_STORAGES.includes(type))
+  if (!listed && kind === undefined && hasTrait({ type }, "files"))
     return { why: `${volid} could not be checked on ${node.name}`, fix, isUnknown: true };
   const isThere = listed ? listed.has(volid) : kind !== "absent";
   return isThere ? "present" : { why: `${node.name} does not see ${volid}`, fix };
