@@ -1,7 +1,7 @@
 import { dirname } from "node:path/posix";
 import { DATABASE } from "../../src/host/pve-database.ts";
 import { Database, guestList, isInPve, MASTER_CONF } from "./database.ts";
-import type { ThinPool, Volume } from "./volumes.ts";
+import type { Space, ThinPool, Volume } from "./volumes.ts";
 import type { World } from "./world.ts";
 
 /** A program's failure: its exit status and what it prints on stderr. */
@@ -119,7 +119,14 @@ export class SimNode {
   system: Process = { isAlive: true };
   readonly processes = new Set([this.system]);
   readonly volumes = new Map<string, Volume>();
+  /** The disks in its directory storages, by path. */
+  readonly images = new Map<string, Volume>();
+  /** The directory storages whose size a test has set, by path. */
+  readonly fileSystems = new Map<string, Space>();
+  /** Whether it has the installer's pool, "rpool". */
   hasZfsPool = true;
+  /** Its other ZFS pools by name, and "rpool" if a test has set its size. */
+  readonly zfsPools = new Map<string, Space>();
   /** By "GROUP/POOL". */
   readonly thinPools = new Map<string, ThinPool>();
   /** The guests that run here, with the disks that they have open. */
@@ -283,6 +290,11 @@ export class SimNode {
     this.db.version += 1;
     this.db.writes.set(path, { version: this.db.version, writer: this.id });
     this.db.derived.clear();
+  }
+
+  /** Whether a file or a directory exists. */
+  has(path: string): boolean {
+    return this.read(path) !== undefined || this.find(path.replace(/\/$/, "")).length > 0;
   }
 
   /** All files below a directory. */

@@ -1,10 +1,9 @@
-import { Exit, type SimNode, type Volume } from "./world.ts";
+import { bytesIn, Exit, type SimNode, type Volume, WRITE_BYTES } from "./world.ts";
 
 /* The space in each node's pool. Source: docs/facts/zfs.md#full-pools. */
 
 export const POOL_BYTES = 1e12;
-/** The size of each write. */
-export const WRITE_BYTES = 65_536;
+export { WRITE_BYTES };
 
 /** What the guests' volumes may take in all. A pool that was never filled has no limit. */
 const limits = new WeakMap<SimNode, number>();
@@ -23,8 +22,17 @@ export function freePool(node: SimNode, bytes?: number): void {
 }
 
 export function freeBytesOn(node: SimNode): number {
-  const limit = limits.get(node);
-  return limit === undefined ? POOL_BYTES : Math.max(0, limit - usedByVolumes(node));
+  return zfsSpaceOf(node, "rpool").available;
+}
+
+/** The space in the pool of a dataset. */
+export function zfsSpaceOf(node: SimNode, dataset: string): { used: number; available: number } {
+  const [pool = ""] = dataset.split("/");
+  const space = node.zfsPools.get(pool);
+  const filled = space && pool !== "rpool" ? undefined : limits.get(node);
+  const limit = filled ?? (space && space.totalBytes - space.otherBytes);
+  const available = limit === undefined ? POOL_BYTES : Math.max(0, limit - usedByVolumes(node, pool));
+  return { available, used: (space?.totalBytes ?? POOL_BYTES) - available };
 }
 
 /** Whatever creates a dataset or a snapshot needs some space, even if it adds no data. */
@@ -38,11 +46,12 @@ export function writtenIntoReservation(volume: Volume): number {
   return Math.min(reservations.get(volume) ?? 0, (volume.data.length - before) * WRITE_BYTES);
 }
 
-function usedByVolumes({ volumes }: SimNode): number {
+function usedByVolumes({ volumes, zfsPools }: SimNode, pool = "rpool"): number {
+  const poolOf = ([first = ""]: readonly string[]) => (zfsPools.has(first) ? first : "rpool");
   let bytes = 0;
-  for (const volume of volumes.values()) {
-    if (volume.lv) continue;
-    bytes += (volume.data.length - (volume.origin?.data.length ?? 0)) * WRITE_BYTES;
+  for (const [name, volume] of volumes) {
+    if (volume.lv || poolOf(name.split("/")) !== poolOf([pool])) continue;
+    bytes += bytesIn(volume.data) - bytesIn(volume.origin?.data ?? []);
     bytes += (reservations.get(volume) ?? 0) - writtenIntoReservation(volume);
   }
   return bytes;

@@ -420,6 +420,8 @@ const SHARED_STORAGE = "rbd: shared\n\tpool guests\n\tcontent images,rootdir\n";
 
 const NODE_FILES = {
   "/etc/os-release": 'VERSION_ID="13"\nVERSION_CODENAME=trixie\n',
+  "/etc/subuid": "root:100000:65536\n",
+  "/etc/subgid": "root:100000:65536\n",
   "/proc/1/stat": `1 (systemd) ${"0 ".repeat(20)}`,
   "/proc/cpuinfo": "model name\t: Simulated CPU\n",
   "/proc/meminfo": "MemTotal: 16000000 kB\nMemAvailable: 8000000 kB\n",

@@ -1,18 +1,11 @@
 import { basename, dirname } from "node:path/posix";
-import { destroyVolume, POOL } from "./programs/zfs.ts";
-import {
-  assertEnabledOn,
-  createLv,
-  isLv,
-  lvOn,
-  lvsOn,
-  removeLv,
-  thinPoolOf,
-  thinStoragesOn,
-} from "./thin-pools.ts";
+import { setting } from "../../src/pve/files/section-file.ts";
+import { destroyVolume, POOL, parentsOn } from "./programs/zfs.ts";
+import { assertEnabledOn, directoryOf, isShared, sectionOf, sectionsIn } from "./storage-config.ts";
+import { createLv, isLv, lvOn, lvsOn, removeLv, thinPoolOf, thinStoragesOn } from "./thin-pools.ts";
 import { Exit, type SimNode, type Volume } from "./world.ts";
 
-/* Proxmox's storage plugins, for "local-zfs", "shared" and every storage on LVM-thin. */
+/* Proxmox's storage plugins, for ZFS, LVM-thin, directories and shared storages. */
 
 export const storageOf = (volid: string) => volid.split(":")[0] ?? "";
 
@@ -23,21 +16,50 @@ export function isOnThin(node: SimNode, volid: string): boolean {
   return thinPoolOf(node, storageOf(volid)) !== undefined;
 }
 
-export function isSimulated(node: SimNode, volid: string): boolean {
-  return /^(?:local-zfs|shared):/.test(volid) || isOnThin(node, volid);
+/** The dataset of a storage on ZFS. Tests need not define local-zfs. */
+export function datasetOf(node: Pick<SimNode, "db">, storage: string): string | undefined {
+  if (storage === "local-zfs") return POOL;
+  const section = sectionOf(node, storage);
+  return section?.type === "zfspool" ? setting(section, "pool") : undefined;
 }
 
-/** The key of a volume in `SimNode.volumes`, or in `World.shared`. */
+export const hasZfsDataset = (node: SimNode, dataset: string) => parentsOn(node).includes(dataset);
+
+/** Where a guest's disk is. Undefined for a path, an ISO image, and a storage of any other type. */
+export function kindOf(node: SimNode, volid: string): "thin" | "zfs" | "directory" | "shared" | undefined {
+  const [storage, section] = [storageOf(volid), sectionOf(node, storageOf(volid))];
+  if (/^\/|:(?:iso|snippets|vztmpl|backup|import)\//.test(volid)) return undefined;
+  if (isOnThin(node, volid)) return "thin";
+  if (datasetOf(node, storage)) return "zfs";
+  if (storage === "shared" || (section && isShared(section))) return "shared";
+  return section && directoryOf(section) ? "directory" : undefined;
+}
+
+export function isSimulated(node: SimNode, volid: string): boolean {
+  if (/^(?:local-zfs|shared):/.test(volid) || isOnThin(node, volid)) return true;
+  const kind = kindOf(node, volid);
+  const [pool = ""] = datasetOf(node, storageOf(volid))?.split("/") ?? [];
+  return node.world.nodes.some((one) =>
+    kind === "zfs" ? one.zfsPools.has(pool) : kind && placeOf(one, volid, node)[0].has(keyOf(node, volid)),
+  );
+}
+
+/** The key of a volume in `SimNode.volumes`, `SimNode.images` or `World.shared`. */
 export function keyOf(node: SimNode, volid: string): string {
   const [storage = "", name = ""] = volid.split(":");
-  if (!isSimulated(node, volid)) throw new Exit(`storage '${storage}' does not exist`, 255);
-  const pool = thinPoolOf(node, storage);
-  return storage === "shared" ? volid : `${pool ? dirname(pool) : POOL}/${basename(name)}`;
+  const [kind, section] = [kindOf(node, volid), sectionOf(node, storage)];
+  if (!kind) throw new Exit(`storage '${storage}' does not exist`, 255);
+  if (kind === "shared") return volid;
+  if (kind === "directory")
+    return `${section && directoryOf(section)}/images/${name.match(/\d+\/[^/]+$/) ?? name}`;
+  return `${datasetOf(node, storage) ?? dirname(thinPoolOf(node, storage) ?? "")}/${basename(name)}`;
 }
 
 /** Where the volume with this ID is kept. */
-export function placeOf(node: SimNode, volid: string): readonly [Map<string, Volume>, string] {
-  return [storageOf(volid) === "shared" ? node.world.shared : node.volumes, keyOf(node, volid)];
+export function placeOf(node: SimNode, volid: string, as = node): readonly [Map<string, Volume>, string] {
+  const kind = kindOf(as, volid);
+  const volumes = kind === "shared" ? node.world.shared : kind === "directory" ? node.images : node.volumes;
+  return [volumes, keyOf(as, volid)];
 }
 
 export function findVolume(node: SimNode, volid: string): Volume | undefined {
@@ -53,13 +75,20 @@ export function openVolume(node: SimNode, volid: string): Volume {
 
 /** The IDs of the volumes that Proxmox lists on a node's own storages. */
 export function volidsOn(node: SimNode): string[] {
-  return [...node.volumes.keys()].flatMap((path) => {
+  const ids = sectionsIn(node.db).map(({ id }) => id);
+  const volumes = [...node.volumes.keys()].flatMap((path) => {
     if (!/^(?:vm|subvol|base)-/.test(basename(path))) return [];
     const storages = isLv(node, path)
       ? thinStoragesOn(node).filter((id) => thinPoolOf(node, id) === lvOn(node, path).lv.pool)
-      : ["local-zfs"];
+      : [ids.find((id) => id !== "local-zfs" && datasetOf(node, id) === dirname(path)) ?? "local-zfs"];
     return storages.map((storage) => `${storage}:${basename(path)}`);
   });
+  const images = [...node.images.keys()].flatMap((path) =>
+    ids
+      .map((id) => `${id}:${path.split("/images/").at(-1)}`)
+      .filter((volid) => kindOf(node, volid) === "directory" && keyOf(node, volid) === path),
+  );
+  return [...volumes, ...images];
 }
 
 /** The ID of a guest's next disk. On LVM, a number is taken if any name in the volume group contains that disk's name. */

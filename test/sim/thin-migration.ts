@@ -1,8 +1,8 @@
 import { allVolumesOf, type GuestConfig } from "../../src/pve/guests/config.ts";
-import { WRITE_BYTES } from "./pool-space.ts";
+import { assertEnabledOn } from "./storage-config.ts";
 import { allocate, findVolume, freeVolume, isOnThin, keyOf, nextVolid, storageOf } from "./storages.ts";
-import { assertEnabledOn, lvOn } from "./thin-pools.ts";
-import { Exit, type SimNode } from "./world.ts";
+import { lvOn } from "./thin-pools.ts";
+import { bytesIn, Exit, type SimNode } from "./world.ts";
 
 /* Proxmox migrates a disk on LVM-thin as a full copy, and cannot take its snapshots along. */
 
@@ -33,7 +33,7 @@ export function copyThinDisks(
       allocate(target, copy, { data, size, snapshots: [] });
       copies.set(volid, copy);
       const pool = source.thinPools.get(lv.pool);
-      if (pool) pool.sentBytes += data.length * WRITE_BYTES;
+      if (pool) pool.sentBytes += bytesIn(data);
     }
     return copies;
   } catch (error) {

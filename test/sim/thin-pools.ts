@@ -1,14 +1,21 @@
 import { basename, dirname } from "node:path/posix";
-import { isOn, listOf, parseSections, putSections, setting } from "../../src/pve/files/section-file.ts";
-import { WRITE_BYTES } from "./pool-space.ts";
-import { Exit, type LvState, type SimNode, type ThinPool, type Volume, type World } from "./world.ts";
+import { parseSections, putSections, setting } from "../../src/pve/files/section-file.ts";
+import { isEnabledOn, STORAGES, sectionOf } from "./storage-config.ts";
+import {
+  bytesIn,
+  Exit,
+  type LvState,
+  type SimNode,
+  type ThinPool,
+  type Volume,
+  type World,
+} from "./world.ts";
 
 /* Thin pools and their volumes, which are in `SimNode.volumes` as "GROUP/NAME". Source: docs/facts/lvm-thin.md. */
 
 /** The installer's volume group. */
 export const GROUP = "pve";
 const DEFAULT_POOL = `${GROUP}/data`;
-const STORAGES = "/etc/pve/storage.cfg";
 export const DISK_BYTES = 2 ** 30;
 /** What each volume takes of its pool's metadata. */
 const METADATA_BYTES = 8_192;
@@ -35,18 +42,16 @@ export function addThinStorage(world: World, storage: ThinStorage = {}): void {
     const before = node.read(STORAGES) ?? "";
     const after = putSections(before, [{ type: "lvmthin", id, settings }]);
     if (after !== before && node.canWrite) node.write(STORAGES, after);
-    if (nodes?.includes(node.name) === false) continue;
-    node.thinPools.set(`${group}/${pool}`, {
-      ...{ dataBytes: 2 ** 40, metadataBytes: 2 ** 33, chunkBytes: 65_536, zeroes: true },
-      ...{ otherData: 0, otherMetadata: 0, sentBytes: 0, isReserved: false },
-      ...properties,
-    });
+    if (nodes?.includes(node.name) !== false) addThinPool(node, `${group}/${pool}`, properties);
   }
 }
 
-function sectionOf({ db }: SimNode, storage: string) {
-  const sections = db.derive(STORAGES, () => parseSections(db.files.get(STORAGES) ?? ""));
-  return sections.find(({ id }) => id === storage);
+export function addThinPool(node: SimNode, path: string, properties: Partial<ThinPool> = {}): void {
+  node.thinPools.set(path, {
+    ...{ dataBytes: 2 ** 40, metadataBytes: 2 ** 33, chunkBytes: 65_536, zeroes: true },
+    ...{ otherData: 0, otherMetadata: 0, sentBytes: 0, isReserved: false },
+    ...properties,
+  });
 }
 
 /** The pool of a storage as "GROUP/POOL", or undefined if it is of another type. Tests need not define local-lvm. */
@@ -55,17 +60,6 @@ export function thinPoolOf(node: SimNode, storage: string): string | undefined {
   if (!section) return storage === "local-lvm" ? DEFAULT_POOL : undefined;
   if (section.type !== "lvmthin") return undefined;
   return `${setting(section, "vgname") ?? GROUP}/${setting(section, "thinpool") ?? "data"}`;
-}
-
-export function isEnabledOn(node: SimNode, storage: string): boolean {
-  const section = sectionOf(node, storage);
-  if (!section) return true;
-  return !isOn(section, "disable") && listOf(setting(section, "nodes") ?? node.name).includes(node.name);
-}
-
-export function assertEnabledOn(node: SimNode, storage: string): void {
-  if (!isEnabledOn(node, storage))
-    throw new Exit(`storage '${storage}' is not available on node '${node.name}'`, 255);
 }
 
 export function thinStoragesOn(node: SimNode): string[] {
@@ -172,7 +166,7 @@ export function usageOf(node: SimNode, path = DEFAULT_POOL) {
   const writes = new Set(volumes.flatMap(({ data }) => data));
   const exclusive = volumes.reduce((sum, { lv }) => sum + (lv?.exclusiveBytes ?? 0), 0);
   return {
-    data: Math.min(1, (otherData + exclusive + writes.size * WRITE_BYTES) / dataBytes),
+    data: Math.min(1, (otherData + exclusive + bytesIn(writes)) / dataBytes),
     metadata: Math.min(1, (otherMetadata + volumes.length * METADATA_BYTES) / metadataBytes),
   };
 }

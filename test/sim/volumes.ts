@@ -1,6 +1,27 @@
 import type { Process } from "./node.ts";
 
-/* What a node stores on ZFS and on LVM-thin. */
+/* What a node stores on ZFS, on LVM-thin and in files. */
+
+/** The size of an ordinary write. */
+export const WRITE_BYTES = 65_536;
+
+/** A write that fills this much of a disk. Its size is part of its name, so it travels with every copy. */
+export const largeWrite = (name: string, bytes: number) =>
+  `${name}: ${Math.ceil(bytes / WRITE_BYTES) * WRITE_BYTES} bytes`;
+
+export function bytesIn(writes: Iterable<string>): number {
+  let bytes = 0;
+  for (const write of writes)
+    bytes += write.endsWith(" bytes") ? Number(write.split(" ").at(-2)) : WRITE_BYTES;
+  return bytes;
+}
+
+/** A file system or a ZFS pool. */
+export interface Space {
+  totalBytes: number;
+  /** The bytes that are in use beside the simulated volumes. */
+  otherBytes: number;
+}
 
 export interface Snapshot {
   name: string;

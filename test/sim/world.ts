@@ -11,7 +11,7 @@ import {
   type Program,
   SimNode,
 } from "./node.ts";
-import type { Volume } from "./volumes.ts";
+import type { Space, Volume } from "./volumes.ts";
 
 export * from "./node.ts";
 export * from "./volumes.ts";
@@ -32,8 +32,10 @@ export class World {
   qdeviceSite = 0;
   /** Whether Proxmox publishes the nodes' LAN addresses. */
   isOnLan = false;
-  /** The disks on the shared storage, by volume ID. */
+  /** The disks on the shared storages, by volume ID. */
   readonly shared = new Map<string, Volume>();
+  /** The shared storages whose size a test has set, by ID. */
+  readonly exports = new Map<string, Space>();
   /** The address that each guest's card uses, by its MAC address. */
   readonly addresses = new Map<string, string>();
   /** The devices on the LANs that are neither routers, nodes nor guests. */

@@ -1,5 +1,6 @@
 import { portsFor } from "../cards.ts";
 import type { Simulator } from "../simulator.ts";
+import { listStorages } from "../storage-status.ts";
 import {
   allocate,
   findVolume,
@@ -12,7 +13,7 @@ import {
   storageOf,
   volidsOn,
 } from "../storages.ts";
-import { addThinStorage, thinPoolOf, thinStoragesOn } from "../thin-pools.ts";
+import { addThinStorage, thinPoolOf } from "../thin-pools.ts";
 import { type Call, Exit, type Process, type Program, type SimNode, type World } from "../world.ts";
 import { giveWay } from "./give-way.ts";
 import { editConfig, inTask } from "./guest-tasks.ts";
@@ -201,12 +202,11 @@ interface RestoreUnit {
 const restoreUnits = () => new Map<string, RestoreUnit>();
 const unitIn = (args: readonly string[]) => /tailmox-restore-\d+/.exec(args.join(" "))?.[0];
 
-function listStorages(node: SimNode, avail = 2 ** 40) {
-  const usual = { content: "images,rootdir", active: 1, shared: 0, avail };
-  return [
-    ...thinStoragesOn(node).map((storage) => ({ storage, type: "lvmthin", ...usual })),
-    ...(node.hasZfsPool ? [{ storage: "local-zfs", type: "zfspool", ...usual }] : []),
-  ];
+/** The storage "shared" takes no restored guests, so that a test can leave a node without room. */
+function storagesOf(node: SimNode, avail = Number.POSITIVE_INFINITY) {
+  return listStorages(node)
+    .filter(({ storage }) => storage !== "shared" && (storage !== "local" || node.fileSystems.size > 0))
+    .map((one) => ({ ...one, avail: Math.min(one.avail, avail) }));
 }
 
 function answer(node: SimNode, vault: Vault, path: string, args: readonly string[]): unknown {
@@ -265,7 +265,7 @@ export const overrides: Record<string, Program> = {
     const vault = vaults.get(world);
     const [, name, path = ""] = /^\/nodes\/([^/]+)\/(.*)$/.exec(args[1] ?? "") ?? [];
     if (args[0] !== "get" || !name || !world.node(name).isOn) return undefined;
-    if (path === "storage") return JSON.stringify(listStorages(world.node(name), vault?.freeBytes));
+    if (path === "storage") return JSON.stringify(storagesOf(world.node(name), vault?.freeBytes));
     return vault && JSON.stringify(answer(world.node(name), vault, path, args));
   },
   pvesm({ world, node, args: [verb, volid = ""] }) {

@@ -1,9 +1,10 @@
 import { setting } from "../../../src/pve/files/section-file.ts";
 import { parseGuestConfig } from "../../../src/pve/guests/config.ts";
 import { portsFor } from "../cards.ts";
+import { assertEnabledOn } from "../storage-config.ts";
 import { allocate, findVolume, freeVolume, isOnThin, isSimulated, storageOf, volidsOn } from "../storages.ts";
 import { copyThinDisks } from "../thin-migration.ts";
-import { assertEnabledOn, isLv } from "../thin-pools.ts";
+import { isLv } from "../thin-pools.ts";
 import { type Call, Exit, type Program, type SimNode, type Volume } from "../world.ts";
 import { giveWay } from "./give-way.ts";
 import {

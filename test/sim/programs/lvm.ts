@@ -1,7 +1,6 @@
 import { basename, dirname } from "node:path/posix";
 import { parseArgs } from "node:util";
 import { THIN_JOBS_FILE } from "../../../src/pve/files/job-files.ts";
-import { WRITE_BYTES } from "../pool-space.ts";
 import {
   assertClosed,
   createLv,
@@ -14,7 +13,7 @@ import {
   thinPoolOn,
   usageOf,
 } from "../thin-pools.ts";
-import { type Call, Exit, type Program, type SimNode } from "../world.ts";
+import { bytesIn, type Call, Exit, type Program, type SimNode } from "../world.ts";
 
 /* LVM's commands, and the scripts in src/storage/thin/ that run them. Source: docs/facts/lvm-thin.md. */
 
@@ -102,7 +101,7 @@ function volumeRow(node: SimNode, path: string, paths: ReadonlyMap<unknown, stri
     ...{ lv_uuid: lv.uuid, lv_size: size, lv_time: lv.createdSeconds, thin_id: lv.thinId },
     ...{ pool_lv: basename(lv.pool), lv_tags: lv.tags.toSorted().join(",") },
     origin: basename(paths.get(lv.origin) ?? ""),
-    data_percent: state === "--" ? undefined : percent((data.length * WRITE_BYTES) / size),
+    data_percent: state === "--" ? undefined : percent(bytesIn(data) / size),
   };
 }
 

@@ -30,6 +30,12 @@ function serverAt({ world }: Call, address: string | undefined): Server | undefi
   return servers.get(world)?.find((one) => (one.tailnetAddress ?? one.address) === address);
 }
 
+/** A storage without a server always answers. */
+export function isOnline(node: SimNode, storage: string): boolean {
+  const server = servers.get(node.world)?.find((one) => one.storage === storage);
+  return !server || reaches(node, server);
+}
+
 /** Fails a call of pvesh that lists a storage whose server is out of reach. */
 export function assertOnline({ world, node, args }: Call): undefined {
   const server = servers.get(world)?.find(({ storage }) => args[1]?.endsWith(`/storage/${storage}/content`));

@@ -1,4 +1,5 @@
 import { parseSections, setting } from "../../../src/pve/files/section-file.ts";
+import { findVolume, isSimulated, kindOf } from "../storages.ts";
 import type { Program, SimNode } from "../world.ts";
 
 /*
@@ -13,8 +14,6 @@ vendor GenuineIntel
 flags pni ssse3 sse4_1 sse4_2 popcnt aes avx avx2 bmi1 bmi2 f16c fma abm movbe xsave
 has kvm
 machines pc-i440fx-5.1 pc-i440fx-9.2 pc-i440fx-10.0 pc-q35-5.1 pc-q35-9.2 pc-q35-10.0
-subid u 100000 65536
-subid g 100000 65536
 `;
 
 function hardware(node: SimNode): string {
@@ -24,11 +23,18 @@ function hardware(node: SimNode): string {
     .list("/sys/class/net")
     .filter((name) => !/^(?:tap|veth)/.test(name))
     .map((name) => `bridge ${name} ${Number(node.read(`/sys/class/net/${name}/mtu`) ?? 1500)} trunks\n`);
-  return `${node.read(HARDWARE) ?? ""}\ncpus ${cpus}\navailable ${available}\n${bridges.join("")}${DEFAULTS}`;
+  const subIds = ["u", "g"].flatMap((kind) =>
+    [...(node.read(`/etc/sub${kind}id`) ?? "").matchAll(/^root:(\d+):(\d+)$/gm)].map(
+      ([, first, count]) => `subid ${kind} ${first} ${count}\n`,
+    ),
+  );
+  return `${node.read(HARDWARE) ?? ""}\ncpus ${cpus}\navailable ${available}\n${[...bridges, ...subIds].join("")}${DEFAULTS}`;
 }
 
 /** Simulated files have no mode, so every file counts as executable. */
 function guestFile(node: SimNode, name: string): string {
+  if (kindOf(node, name) === "directory" && isSimulated(node, name))
+    return `${findVolume(node, name) ? "file" : "absent"} - ${name}\n`;
   const [, id, kind, rest] = /^([\w.-]+):(iso|snippets)\/(.+)/.exec(name) ?? [];
   const storage = parseSections(node.read("/etc/pve/storage.cfg") ?? "").find((one) => one.id === id);
   const root = (storage && setting(storage, "path")) ?? "/var/lib/vz";

@@ -10,11 +10,16 @@ export async function addRouter(sim: Simulator, id: string, spec: GuestSpec = {}
 }
 
 export function makeRouter(host: SimNode, id: string): void {
-  const { world, site } = host;
-  addCard(host, id, `${site.prefix}.1`);
+  addCard(host, id, `${host.site.prefix}.1`);
+  routeThrough(host, id, macOf(id));
+}
+
+/** For a guest that has this card already. */
+export function routeThrough({ world, site }: SimNode, id: string, mac: string): void {
+  world.addresses.set(mac, `${site.prefix}.1`);
   world.routers.set(site.id, { guest: id, wasRunning: true });
   for (const node of world.nodes) {
-    if (node.site.id === site.id) node.site = { ...site, gatewayMac: macOf(id) };
+    if (node.site.id === site.id) node.site = { ...site, gatewayMac: mac };
     node.sync();
   }
 }

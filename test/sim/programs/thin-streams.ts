@@ -1,7 +1,7 @@
 import type { StreamingProcess } from "../../../src/host/host.ts";
 import { WRITE_BYTES } from "../pool-space.ts";
 import { assertClosed, type Lv, lvOn, thinPoolOn, usageOf } from "../thin-pools.ts";
-import { Exit, type Process, type Program, type SimNode } from "../world.ts";
+import { bytesIn, Exit, type Process, type Program, type SimNode } from "../world.ts";
 import { slowLinks } from "./zfs-streams.ts";
 
 /*
@@ -31,6 +31,9 @@ function differences(data: readonly string[], base: readonly string[]): Part["bl
     .map((at) => [at, data[at] ?? HOLE] as const)
     .filter(([at, one]) => one !== (base[at] ?? HOLE));
 }
+
+const written = (blocks: Part["blocks"]) => blocks.filter(([, one]) => one !== HOLE);
+const bytesOf = (blocks: Part["blocks"]) => bytesIn(blocks.map(([, one]) => one));
 
 interface End {
   readonly node: SimNode;
@@ -70,7 +73,7 @@ async function send({
     const tags = [`tmx.copy.of=${identity}`, `tmx.copy.on=${on}`];
     const until = blocks[half]?.[0] ?? 0;
     await print(JSON.stringify({ tags, size: volume.size, blocks: some, until, isLast } satisfies Part));
-    thinPoolOn(node, volume.lv.pool).sentBytes += some.filter(([, one]) => one !== HOLE).length * WRITE_BYTES;
+    thinPoolOn(node, volume.lv.pool).sentBytes += bytesOf(written(some));
   };
   await sendPart(blocks.slice(0, half), false);
   do {
@@ -206,10 +209,7 @@ export const programs: Record<string, Program> = {
     if (verb === "digest" && slowLinks.has(node.world)) await sleep(SLOW_READ_MS);
     if (verb === "digest") return `${Bun.hash(JSON.stringify([volume.size, volume.data])).toString(16)}\n`;
     if (verb === "written") return blocks.length > 0 ? "yes\n" : "no\n";
-    if (verb === "differ")
-      return `${blocks.length * WRITE_BYTES + Math.abs(volume.size - (other?.size ?? 0))}\n`;
-    return verb === "unshared"
-      ? `${blocks.filter(([, one]) => one !== HOLE).length * WRITE_BYTES}\n`
-      : undefined;
+    if (verb === "differ") return `${bytesOf(blocks) + Math.abs(volume.size - (other?.size ?? 0))}\n`;
+    return verb === "unshared" ? `${bytesOf(written(blocks))}\n` : undefined;
   },
 };

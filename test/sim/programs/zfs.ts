@@ -1,15 +1,18 @@
 import { dirname } from "node:path/posix";
+import { setting } from "../../../src/pve/files/section-file.ts";
+import { assertSpace, reservations, WRITE_BYTES, writtenIntoReservation, zfsSpaceOf } from "../pool-space.ts";
+import { sectionsIn } from "../storage-config.ts";
 import {
-  assertSpace,
-  freeBytesOn,
-  POOL_BYTES,
-  reservations,
-  WRITE_BYTES,
-  writtenIntoReservation,
-} from "../pool-space.ts";
-import { Exit, type Program, type SimNode, type Snapshot, type Volume, type World } from "../world.ts";
+  bytesIn,
+  Exit,
+  type Program,
+  type SimNode,
+  type Snapshot,
+  type Volume,
+  type World,
+} from "../world.ts";
 
-/* The `zfs` command, for one pool with one storage. Source: docs/facts/zfs.md. */
+/* The `zfs` command, whose datasets are the pools, their storages and the volumes. Source: docs/facts/zfs.md. */
 
 export const POOL = "rpool/data";
 export { WRITE_BYTES };
@@ -128,18 +131,26 @@ type Row = Readonly<Record<string, string | number | undefined>>;
 /** The health of each node's pool, if it is not ONLINE. Only the listings show it. */
 export const poolStates = new WeakMap<SimNode, "DEGRADED" | "SUSPENDED">();
 
+/** The datasets that are no volumes. */
+export function parentsOn(node: SimNode): string[] {
+  const ofStorages = sectionsIn(node.db)
+    .flatMap((section) => (section.type === "zfspool" && setting(section, "pool")) || [])
+    .filter((dataset) => node.zfsPools.has(dataset.split("/")[0] ?? ""));
+  return [...new Set([...(node.hasZfsPool ? ["rpool", POOL] : []), ...node.zfsPools.keys(), ...ofStorages])];
+}
+
 function list(node: SimNode, args: readonly string[]): string {
   const { options, operands } = parseArgs(args, "dsto");
   const rows: Row[] = [];
   const missing: string[] = [];
-  const available = freeBytesOn(node);
-  const parents = node.hasZfsPool ? ["rpool", POOL] : [];
+  const parents = parentsOn(node);
   const isRecursive = operands.length === 0 || Number(options.get("d")?.[0] ?? 0) > 0;
   for (const operand of operands.length > 0 ? operands : parents) {
     if (poolStates.get(node) === "SUSPENDED" && operand.split("/")[0] === "rpool") {
       if (operands.length > 0) missing.push(`cannot open '${operand}': pool I/O is currently suspended`);
       continue;
     }
+    const { available, used } = zfsSpaceOf(node, operand);
     const isParent = parents.includes(operand);
     const volumes = [...node.volumes].filter(
       ([name]) => name === operand || (isRecursive && dirname(name) === operand),
@@ -149,7 +160,7 @@ function list(node: SimNode, args: readonly string[]): string {
       rows.push(...volumes.flatMap(([name, volume]) => snapshotRows(node, name, volume)));
     else
       rows.push(
-        ...(isParent ? [{ name: operand, ...SPACE, available, used: POOL_BYTES - available }] : []),
+        ...(isParent ? [{ name: operand, ...SPACE, available, used }] : []),
         ...volumes.map(([name, volume]) => ({
           ...volumeRow(node, name, volume),
           available,
@@ -174,8 +185,7 @@ function volumeRow(
   name: string,
   { header, data, snapshots, origin, token, size }: Volume,
 ): Row {
-  const bytesSince = (snapshot: Snapshot | undefined) =>
-    (data.length - (snapshot?.data.length ?? 0)) * WRITE_BYTES;
+  const bytesSince = (snapshot: Snapshot | undefined) => bytesIn(data) - bytesIn(snapshot?.data ?? []);
   const sizes = {
     written: bytesSince(snapshots.at(-1) ?? origin) || headerBytes(header, snapshots.at(-1)),
     used: bytesSince(origin),
@@ -194,9 +204,9 @@ function snapshotRows(node: SimNode, volume: string, { snapshots, origin }: Volu
     name: `${volume}@${name}`,
     guid,
     written:
-      (data.length - ((snapshots[index - 1] ?? origin)?.data.length ?? 0)) * WRITE_BYTES ||
+      bytesIn(data) - bytesIn((snapshots[index - 1] ?? origin)?.data ?? []) ||
       headerBytes(header, snapshots[index - 1] ?? origin),
-    referenced: data.length * WRITE_BYTES,
+    referenced: bytesIn(data),
     userrefs: holds.size,
     creation: creations.get(node.world)?.get(guid),
     clones: [...node.volumes].flatMap(([clone, one]) => (one.origin?.guid === guid ? clone : [])).join(","),
@@ -303,7 +313,10 @@ const CHANGES: Readonly<Record<string, (node: SimNode, args: readonly string[]) 
 export const programs: Record<string, Program> = {
   zpool({ node, args }) {
     if (args[0] !== "list") return undefined;
-    return node.hasZfsPool ? `rpool\t${poolStates.get(node) ?? "ONLINE"}\n` : "";
+    const pools = parentsOn(node).filter((name) => !name.includes("/"));
+    return pools
+      .map((name) => `${name}\t${(name === "rpool" && poolStates.get(node)) || "ONLINE"}\n`)
+      .join("");
   },
   zfs({ node, args: [verb = "", ...args] }) {
     if (verb === "list") return list(node, args);
