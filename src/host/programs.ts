@@ -17,6 +17,7 @@ import readGuestConfigs from "./scripts/read-guest-configs.pl" with { type: "tex
 import readGuestFiles from "./scripts/read-guest-files.pl" with { type: "text" };
 import readGuests from "./scripts/read-guests.pl" with { type: "text" };
 import readHardware from "./scripts/read-hardware.pl" with { type: "text" };
+import readMemoryUse from "./scripts/read-memory-use.pl" with { type: "text" };
 import readPve from "./scripts/read-pve.pl" with { type: "text" };
 import readRootLogin from "./scripts/read-root-login.pl" with { type: "text" };
 import tryConnect from "./scripts/try-connect.pl" with { type: "text" };
@@ -109,6 +110,12 @@ export const UDP_ECHO = ["perl", "-e", udpEcho] as const;
 
 /** Prints what a node offers to guests: CPUs, memory, bridges, devices and QEMU. See src/model/placement/node-facts.ts. */
 export const READ_HARDWARE = ["perl", "-e", readHardware] as const;
+
+/**
+ * Prints "VMID BYTES" for the guests of all nodes: the memory in the busiest half hour of the last day of which this node has
+ * statistics (docs/facts/proxmox.md#statistics-of-guests).
+ */
+export const READ_MEMORY_USE = ["perl", "-e", readMemoryUse] as const;
 
 /**
  * Prints "KIND SHA256 NAME" for each path and each volume on a directory storage that any guest of the cluster names.

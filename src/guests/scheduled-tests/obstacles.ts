@@ -8,12 +8,13 @@ import { unix } from "../../host/unix-text.ts";
 import type { Cluster } from "../../model/cluster.ts";
 import { driver } from "../../model/disks/disks.ts";
 import { nodeObstacle } from "../../model/parts/runner.ts";
+import { memoryNeedOf } from "../../model/placement/memory.ts";
+import { readMemoryUse } from "../../model/placement/node-facts.ts";
 import { readFailovers } from "../../model/records/failover-file.ts";
 import { isOpen } from "../../model/records/failovers.ts";
 import { PLANNED_ABSENCE_STATE } from "../../model/records/planned-absence.ts";
 import { UPGRADE_RECORD } from "../../model/records/upgrade.ts";
 import { describeSpace, isLow } from "../../model/storages/space.ts";
-import { memoryBytesOf, nextSettings } from "../../pve/guests/config.ts";
 import type { GuestSetup } from "../../pve/guests/guest.ts";
 import { listRunning, readMembers } from "../../pve/membership.ts";
 
@@ -48,7 +49,7 @@ export async function lackOfRoom(cluster: Cluster, guest: GuestSetup): Promise<s
   const running = await cluster.guests.list(here.name, await listRunning(here));
   const promised = running.reduce((sum, one) => sum + (one.tool === "qm" ? one.memoryBytes : 0), 0);
   const spare = Math.max(0, Math.min(freeBytes, totalBytes - promised) - RESERVE_BYTES);
-  const needed = memoryBytesOf({ settings: nextSettings(guest) });
+  const needed = memoryNeedOf(guest, await readMemoryUse(here)).bytes;
   if (needed <= spare) return lackOfSpace(here, guest);
   return `it needs ${size(needed)} of memory, but ${here.name} can spare only ${size(spare)}`;
 }

@@ -18,6 +18,7 @@ import { checkOf } from "./checks/keys.ts";
 import { checkSpace } from "./checks/space.ts";
 import { checkAvoided, checkHa, checkProperties } from "./checks/state.ts";
 import { checkVolumes, replicaNodes } from "./checks/volumes.ts";
+import { memoryNeedOf } from "./memory.ts";
 import type { NodeFacts } from "./node-facts.ts";
 import { failsOverOnlyByName } from "./routers.ts";
 
@@ -223,7 +224,8 @@ export function placeGuests(
 }
 
 /** The facts of a node after this guest has started there. */
-export function withGuest(node: NodeFacts, { memoryBytes }: GuestSetup): NodeFacts {
+export function withGuest(node: NodeFacts, guest: GuestSetup): NodeFacts {
   const { hardware } = node;
-  return { ...node, hardware: hardware && { ...hardware, freeBytes: hardware.freeBytes - memoryBytes } };
+  const { bytes } = memoryNeedOf(guest, node);
+  return { ...node, hardware: hardware && { ...hardware, freeBytes: hardware.freeBytes - bytes } };
 }

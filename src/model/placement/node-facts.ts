@@ -2,7 +2,7 @@
 
 import { type Answer, gather, type Probe } from "../../host/gather.ts";
 import type { Reader } from "../../host/host.ts";
-import { READ_GUEST_FILES, READ_HARDWARE } from "../../host/programs.ts";
+import { READ_GUEST_FILES, READ_HARDWARE, READ_MEMORY_USE } from "../../host/programs.ts";
 import { unix } from "../../host/unix-text.ts";
 import type { GuestSetup } from "../../pve/guests/guest.ts";
 import { isAvailableOn, listVolumes } from "../../pve/guests/storage.ts";
@@ -12,6 +12,8 @@ import { NETWORK_UNIT } from "../records/network-status.ts";
 export interface NodeFacts extends StorageFacts {
   readonly name: string;
   readonly hardware: Hardware | undefined;
+  /** The bytes that guests have used, on whichever node, by VMID. See `memoryNeedOf`. */
+  readonly memoryUse: ReadonlyMap<string, number>;
   /** The major version of Proxmox VE. */
   readonly release: number | undefined;
   /** Whether the service of `tailmox network` is running. */
@@ -68,6 +70,7 @@ interface FileFacts {
 /** They are the same for every node, and start none of Proxmox's slow programs. */
 export const NODE_PROBES = {
   nodeHardware: { argv: READ_HARDWARE, seconds: 20 },
+  nodeMemoryUse: { argv: READ_MEMORY_USE, seconds: 10 },
   nodeFiles: { argv: READ_GUEST_FILES, seconds: 20 },
   nodeRelease: { argv: ["dpkg-query", "-W", "pve-manager"], seconds: 20 },
   nodeNetwork: { argv: ["systemctl", "is-active", NETWORK_UNIT], seconds: 20 },
@@ -84,10 +87,14 @@ export function parseNodeFacts(name: string, answers: ReadonlyMap<string, Answer
     ([, kind = "", digest, path = ""]) =>
       [path, { kind, digest: digest === "-" ? undefined : digest }] as const,
   );
+  const memoryUse = [...(output("nodeMemoryUse") ?? "").matchAll(unix(/^(\d+) (\d+)$/gm))].map(
+    ([, id = "", bytes]) => [id, Number(bytes)] as const,
+  );
   const unitState = answers.get("nodeNetwork")?.stdout.trim();
   return {
     name,
     hardware: parseHardware(output("nodeHardware") ?? ""),
+    memoryUse: new Map(memoryUse),
     release: Number(/\t(\d+)/.exec(output("nodeRelease") ?? "")?.[1]) || undefined,
     servesNetwork: unitState ? unitState === "active" : undefined,
     files: new Map(files),
@@ -115,6 +122,12 @@ export async function readNodeFacts(host: Reader, guests: readonly GuestSetup[])
     ),
   ]);
   return { ...parseNodeFacts(host.name, gathered?.answers ?? new Map()), volumes: new Map(volumes) };
+}
+
+/** Runs only the probe that `memoryNeedOf` needs. */
+export async function readMemoryUse(host: Reader): Promise<Pick<NodeFacts, "memoryUse">> {
+  const gathered = await gather(host, { nodeMemoryUse: NODE_PROBES.nodeMemoryUse }, 20_000);
+  return parseNodeFacts(host.name, gathered?.answers ?? new Map());
 }
 
 /** Free text such as `args` is left out, because it may hold a secret. */

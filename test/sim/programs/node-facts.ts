@@ -8,6 +8,8 @@ import type { Program, SimNode } from "../world.ts";
  */
 
 export const HARDWARE = "/sim/hardware";
+/** What Proxmox's statistics on a node say about the guests of all nodes, as lines of "VMID BYTES". */
+export const MEMORY_USE = "/sim/memory-use";
 
 const DEFAULTS = `arch x86_64
 vendor GenuineIntel
@@ -65,6 +67,7 @@ function rootLogin(node: SimNode, sources: readonly string[]): string {
 export const programs: Record<string, Program> = {
   "read-root-login.pl": ({ node, args }) => rootLogin(node, args.slice(2)),
   "read-hardware.pl": ({ node }) => hardware(node),
+  "read-memory-use.pl": ({ node }) => node.read(MEMORY_USE) ?? "",
   "read-guest-files.pl"({ node, args }) {
     const configs = [...node.db.guests.values()].map(({ path }) => path);
     const texts = [...configs, "/etc/pve/mapping/directory.cfg"].map((path) => node.read(path) ?? "");

@@ -89,6 +89,7 @@ test("the monitor's reader runs only these scripts and storage commands", async 
     "read-guest-files.pl",
     "read-guests.pl",
     "read-hardware.pl",
+    "read-memory-use.pl",
     "zpool list -H -o name,health",
   ]);
 });

@@ -2,6 +2,7 @@
 
 import { size } from "../../../format.ts";
 import { isSet, memoryBytesOf, propertiesOf, withProperty } from "../../../pve/guests/config.ts";
+import { memoryNeedOf } from "../memory.ts";
 import type { Check, Context } from "./context.ts";
 
 /** Proxmox counts every CPU that could be plugged in, whatever `vcpus` says. */
@@ -118,18 +119,21 @@ function byVersion(one: string, other: string): number {
   return one.localeCompare(other, "en", { numeric: true });
 }
 
+const NEEDS = { configured: "needs", used: "has used", assumed: "is assumed to need" } as const;
+
 export function checkMemory(context: Context): void {
   const { node, options, settings } = context;
   const hardware = context.hardware();
   if (!hardware || options.overcommit || options.staysOff) return;
-  const needed = memoryBytesOf(context);
+  const { bytes: needed, basis } = memoryNeedOf(context.guest, node);
   const reserved = settings.has("hugepages") ? [...hardware.hugepages.values()] : [];
   const free = Math.max(0, hardware.freeBytes + Math.max(0, ...reserved));
   if (needed <= free) return;
   context.block({
     key: "memory",
-    why: `it needs ${size(needed)} of memory, but ${node.name} has only ${size(free)} free`,
-    fix: `free memory on ${node.name}, or give the guest less`,
+    why: `it ${NEEDS[basis]} ${size(needed)} of memory, but ${node.name} has only ${size(free)} free`,
+    // Lowering a container's limit helps only below what it uses, where it would run out of memory.
+    fix: `free memory on ${node.name}${basis === "configured" ? ", or give the guest less" : ""}`,
     override: "overcommit",
   });
 }
