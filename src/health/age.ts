@@ -1,4 +1,5 @@
 import type { InspectedCluster, InspectedNode } from "../model/inspection/inspected.ts";
+import { REPLICA_CHANGED } from "../model/records/replicas.ts";
 import type { Finding } from "./finding.ts";
 
 /**
@@ -42,6 +43,7 @@ const NEED_NO_CONFIRMATION: readonly string[] = [
 
 /** Whether the facts can show that a finding is over. They cannot while a node that it concerns does not answer. */
 export function canSeeEnd({ members }: InspectedCluster, id: string, names: readonly string[]): boolean {
+  if (id === REPLICA_CHANGED) return false;
   const own = NEED_NO_CONFIRMATION.includes(id) || names.length === 0;
   // A node that has been marked as away in the meantime is still offline.
   const present = members.find(({ here }) => here)?.quorum?.presentIds ?? [];

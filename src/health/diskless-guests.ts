@@ -2,7 +2,7 @@ import { dirname } from "node:path/posix";
 import { thinFactsOf } from "../model/disks/probed.ts";
 import { returnAdvice } from "../model/disks/unreplicated.ts";
 import type { GuestConfigs } from "../model/guests/guest-configs.ts";
-import { jobsOfGuest } from "../model/placement/checks/volumes.ts";
+import { jobsOfGuest } from "../model/placement/checks/unreplicated.ts";
 import type { NodeFacts } from "../model/placement/node-facts.ts";
 import type { Section } from "../pve/files/section-file.ts";
 import type { GuestSetup } from "../pve/guests/guest.ts";

@@ -7,6 +7,7 @@ import { placeGuests } from "../model/placement/assess.ts";
 import {
   type Assessment,
   type AssessOptions,
+  codeOf,
   dataTimeOf,
   formatAdjustments,
   isRisky,
@@ -17,9 +18,11 @@ import {
 } from "../model/placement/assessment.ts";
 import type { NodeFacts } from "../model/placement/node-facts.ts";
 import { failsOverOnlyByName } from "../model/placement/routers.ts";
+import { stepOf } from "../model/protection-plan/plan.ts";
+import type { ProtectionPlan } from "../model/protection-plan/types.ts";
 import { isScheduledVmid } from "../model/test-failovers.ts";
 import { isClone } from "../model/versions/clone-config.ts";
-import { isSet } from "../pve/guests/config.ts";
+import { isSet, sizeOf } from "../pve/guests/config.ts";
 import type { GuestSetup } from "../pve/guests/guest.ts";
 
 export interface GuestProtection {
@@ -91,7 +94,7 @@ export function formatVerdict(assessment: Assessment, nowMs: number): string {
   return verdict === "unknown" ? `probably ${adjusted}, but ${unknowns.join("; ")}` : adjusted;
 }
 
-type Problem = Pick<Obstacle, "key" | "why" | "fix">;
+type Problem = Pick<Obstacle, "code" | "key" | "why" | "fix">;
 
 /**
  * What keeps the guest from starting, or from starting with its data and scripts. A device or a CD that stays behind is
@@ -106,6 +109,8 @@ export function fixesOf(assessment: Assessment): string[] {
   return [...new Set(problemsOf(assessment).map(({ fix }) => fix))];
 }
 
+type ProblemReport = Omit<Problem, "code"> & { readonly code: ReturnType<typeof codeOf> };
+
 /** An assessment as --json shows it. */
 export interface ProtectionReport extends Pick<Assessment, "unknowns" | "remarks" | "onlyByName"> {
   readonly verdict: Verdict;
@@ -118,19 +123,21 @@ export interface ProtectionReport extends Pick<Assessment, "unknowns" | "remarks
   readonly time: number | null;
   /** The volume of the backup. */
   readonly backup: string | null;
-  readonly obstacles: readonly Problem[];
+  readonly obstacles: readonly ProblemReport[];
   /** A `risky` one leaves out data or a script, which a failover does only with the user's explicit consent. */
-  readonly adjustments: readonly (Problem & { readonly kind: string; readonly risky: boolean })[];
+  readonly adjustments: readonly (ProblemReport & { readonly kind: string; readonly risky: boolean })[];
   /** Whether it can be reached under its addresses there. It is null if tailmox cannot know, or if it does not start. */
   readonly reachable: boolean | null;
   readonly network: readonly CardReport[];
+  /** What a replica on `node` has, or would have. It is null if there is no other node. */
+  readonly replica: ReturnType<typeof replicaReport> | null;
 }
 
 export function protectionReport(assessment: Assessment, nowMs: number): ProtectionReport {
   const { node, source, obstacles, adjustments, cards, unknowns, remarks } = assessment;
   const backup = source.kind === "backup" ? source.backup : undefined;
   const timeMs = dataTimeOf(source);
-  const problemOf = ({ key, why, fix }: Problem) => ({ key, why, fix });
+  const problemOf = (one: Problem) => ({ code: codeOf(one), key: one.key, why: one.why, fix: one.fix });
   return {
     verdict: verdictOf(assessment),
     text: formatVerdict(assessment, nowMs),
@@ -142,8 +149,22 @@ export function protectionReport(assessment: Assessment, nowMs: number): Protect
     adjustments: adjustments.map((one) => ({ ...problemOf(one), kind: one.kind, risky: isRisky(one) })),
     reachable: obstacles.length > 0 ? null : (isReachable(cards) ?? null),
     network: cards.map(cardReport),
+    replica: assessment.plan ? replicaReport(assessment.plan) : null,
     unknowns,
     remarks,
     ...(assessment.onlyByName && { onlyByName: true }),
   };
+}
+
+function replicaReport(plan: ProtectionPlan) {
+  const disks = plan.disks.map((disk) => ({
+    key: disk.volume.slot,
+    volume: disk.volume.volid,
+    bytes: sizeOf(disk.volume) || null,
+    use: disk.use,
+    fate: disk.fate,
+    code: disk.fate === "replicated" ? null : disk.reason,
+    remedy: disk.fate === "replicated" ? null : disk.remedy.code,
+  }));
+  return { step: stepOf(plan), kind: plan.kind, disks };
 }

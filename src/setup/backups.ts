@@ -3,11 +3,11 @@
 import { formatGuests, wrap } from "../format.ts";
 import { quote } from "../host/ssh.ts";
 import { type ClusterFacts, readClusterFacts } from "../model/guests/cluster-facts.ts";
+import { planProtection, stepOf } from "../model/protection-plan/plan.ts";
+import type { ProtectionPlan } from "../model/protection-plan/types.ts";
 import { AUTO_REPLICATE } from "../model/settings/keys.ts";
 import { backingOf, isAtSiteOf } from "../model/storages/locate.ts";
-import { whyUnreplicable } from "../model/storages/unreplicable.ts";
 import { holdsBackups } from "../pve/guests/backups.ts";
-import { disksOf, isReplicated } from "../pve/guests/config.ts";
 import type { GuestSetup } from "../pve/guests/guest.ts";
 import { isAvailableOn } from "../pve/guests/storage.ts";
 import type { ClusterConfig } from "../pve/nodes.ts";
@@ -34,14 +34,14 @@ export const backupsStage: Stage = {
     const getsReplica = (guest: Protected) =>
       setup.options.dryRun &&
       facts.settings.get(AUTO_REPLICATE) === undefined &&
-      obstaclesOf(config, guest.setup).some((found) => found.length === 0);
+      plansOf(config, guest.setup).some((plan) => stepOf(plan) !== "none" && !plan.mayHang);
     const lacking = (await withoutReplica(facts)).filter((one) => isUnprotected(one) && !getsReplica(one));
     setup.say("A guest without a replica needs a backup at another site for a failover.");
     if (lacking.length === 0) return;
     const cluster = await readClusterFacts(setup.cluster.here);
     for (const [node, own] of Map.groupBy(lacking, ({ node }) => node))
       setup.say("", ...adviceFor(cluster, node, idsOf(own)));
-    for (const [way, own] of Map.groupBy(lacking, (one) => wayToReplica(config, one.setup)))
+    for (const [way, own] of Map.groupBy(lacking, wayToReplica))
       if (way) setup.say("", ...wrap(`To replicate ${formatGuests(idsOf(own))} instead: ${way}`, "", ""));
     setup.say("", "Afterwards, run tailmox setup again. It then tests the failover.");
   },
@@ -57,19 +57,16 @@ async function withoutReplica(facts: Facts): Promise<Protected[]> {
   );
 }
 
-/** What keeps the guest from being replicated, for each other node. */
-function obstaclesOf(config: ClusterConfig, guest: GuestSetup) {
-  const disks = disksOf(guest).filter(isReplicated);
-  return [...config.members.keys()]
-    .filter((node) => node !== guest.home)
-    .map((node) => disks.flatMap((disk) => whyUnreplicable(config, guest, disk, node) ?? []));
+function plansOf(config: ClusterConfig, guest: GuestSetup): ProtectionPlan[] {
+  return [...config.members.keys()].flatMap((node) =>
+    node === guest.home ? [] : planProtection(guest, config, node),
+  );
 }
 
-function wayToReplica(config: ClusterConfig, guest: GuestSetup): string | undefined {
-  return obstaclesOf(config, guest)
-    .filter((found) => !found.some(({ needsBackup }) => needsBackup))
-    .map((found) => [...new Set(found.map(({ fix }) => fix))].join(". Also, "))
-    .sort((one, other) => one.length - other.length)[0];
+/** The list of replicas has measured the room, so its fix is used. */
+function wayToReplica({ protection: { replica, obstacles } }: Protected): string | undefined {
+  const remedies = replica?.disks.flatMap(({ fate, remedy }) => (fate === "blocks" ? remedy : [])) ?? [];
+  return remedies.length > 0 && !remedies.includes("back-up") ? obstacles[0]?.fix : undefined;
 }
 
 function isUnprotected({ protection }: Protected): boolean {

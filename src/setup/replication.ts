@@ -28,14 +28,20 @@ export const replicationStage: Stage = {
   title: "Replication",
   offer: "replicate the guests to another site",
   outcome: () => "give every guest on ZFS or LVM-thin a replica at another site, from which it can start",
-  covers: /^settings$/,
+  covers: /^(?:settings|left-out disks)$/,
   async inspect(facts, { cluster }) {
     const isOn = facts.settings.get(AUTO_REPLICATE);
     const guests = await facts.guests();
     const replicated = guests.filter(({ protection }) => protection.source === "replica").length;
     const syncing = guests.filter(({ firstCopies }) => firstCopies.length > 0).length;
+    const partial = guests
+      .filter(
+        ({ protection }) => protection.source === "replica" && protection.replica?.step === "partial-replica",
+      )
+      .map(({ guest }) => guest);
     const detail =
       `${replicated} of ${counted(guests.length, "guest")} replicated` +
+      (partial.length > 0 ? ` (${formatGuests(partial)} without some data)` : "") +
       (syncing > 0 ? `, ${syncing} in the initial sync` : "");
     const config = await cluster.config();
     const hasThin = nodesWithThin(config).length > 1 && guests.some(({ setup }) => setup.pools.some(isThin));

@@ -6,8 +6,8 @@
 import { UserError } from "../../errors.ts";
 import { longTime, size } from "../../format.ts";
 import type { Cluster } from "../../model/cluster.ts";
+import { moveAdvice } from "../../model/protection-plan/move-advice.ts";
 import { sendingMs } from "../../model/records/initial-syncs.ts";
-import { moveAdvice } from "../../model/storages/unreplicable.ts";
 import { isOn, type Section } from "../../pve/files/section-file.ts";
 import { readSpace } from "../../pve/guests/backup-target.ts";
 import { allVolumesOf, type GuestVolume, isCloudInit, isImage, sizeOf } from "../../pve/guests/config.ts";

@@ -7,7 +7,8 @@ import type { Replica } from "../../model/disks/replicas.ts";
 import { replicatedGuest } from "../../model/disks/replicated-guest.ts";
 import { readThin } from "../../model/disks/thin/pools.ts";
 import { assertRoom } from "../../model/disks/thin/room.ts";
-import { MERGE_ADVICE } from "../../model/storages/renamed-storage.ts";
+import { blockingDisks, planProtection, replicatedDisks } from "../../model/protection-plan/plan.ts";
+import { fixOf, whyOf } from "../../model/protection-plan/wording.ts";
 import { isReplicated, isSet, nextSettings, snapshotNames, volumesOf } from "../../pve/guests/config.ts";
 import type { GuestSetup } from "../../pve/guests/guest.ts";
 import { datasetIn, isThinGuest } from "../../pve/guests/storage.ts";
@@ -40,17 +41,31 @@ export async function findTransport(
     initialSyncs: undefined,
     fullCopy: await planFullCopy(route, reason, []),
   });
+  const plan = planProtection(guest, config, target);
   const obstacle = await obstacleOf(async () => replicatedGuest(guest, config, target));
   // Proxmox runs its job to the target in every migration, and a full copy would break those to other nodes.
   const hasZfsJob = jobsOf(config, guest.id).some(({ kind }) => kind === "zfs");
+  const blocking = blockingDisks(plan);
   // A merge costs nothing, and gives the guest a replica.
-  if (obstacle && (hasZfsJob || obstacle.fix === MERGE_ADVICE)) throw obstacle;
+  if (obstacle && (hasZfsJob || blocking.some(({ remedy }) => remedy.code === "merge-storages")))
+    throw obstacle;
   if (obstacle) return copyAll(summaryOf(obstacle));
   if (isHandover && isSet(guest, "template") && !job)
     return copyAll({ message: "a template needs no replica" });
 
-  const { volumes, missingSystemDisk } = replicatedGuest(guest, config, target);
-  const synced = volumes.map(({ dataset }) => dataset);
+  // Proxmox's job would fail on such a disk, and a migration is no reason to change the disk's options.
+  const [unskipped] = plan.disks.flatMap((disk) =>
+    disk.fate !== "replicated" && disk.needsSkip ? disk : [],
+  );
+  if (unskipped && hasZfsJob) {
+    throw new UserError("E_COPY_STORAGE", `in ${guest.title}, ${whyOf(plan, unskipped)}`, {
+      likely: "Proxmox runs its job in a migration, and that fails on such a disk",
+      fix: `replicate the guest without that disk first: tailmox replicate ${guest.id} ${target}`,
+    });
+  }
+  if (unskipped) return copyAll({ message: whyOf(plan, unskipped), fix: fixOf(plan, unskipped) });
+
+  const synced = replicatedDisks(plan).map(({ dataset }) => dataset);
   const unsent = [...volumesOf(guest), ...volumesOf({ settings: nextSettings(guest) })].filter(
     (one) => !one.isCdrom && isLocal(storages, one) && !synced.includes(datasetIn(storages, one.volid) ?? ""),
   );
@@ -61,7 +76,8 @@ export async function findTransport(
       fix: `clear "Skip replication" (replicate=0) in the options of ${slots}`,
     }),
   };
-  if (unsent.length > 0 && (isHandover || (missingSystemDisk && !job && !hasZfsJob))) return copyAll(reason);
+  if (unsent.length > 0 && (isHandover || (blocking.length > 0 && !job && !hasZfsJob)))
+    return copyAll(reason);
   if (isHandover) {
     // A nearly full pool gets no snapshot for the last sync, and moving a guest away is how the owner makes room.
     const needs = synced.map((dataset) => ({ dataset, bytes: 0 }));

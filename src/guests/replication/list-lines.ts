@@ -76,7 +76,7 @@ function notesOf({ protection, replicas, firstCopies: syncs, backup }: GuestRow,
   const lacks = protection?.verdict === "unprotected" && syncs.length === 0 ? protection.obstacles : [];
   const reasons = [
     // The row itself shows that the guest has no replica.
-    ...lacks.filter(({ why }) => !/has no replica of \S+$/.test(why)),
+    ...lacks.filter(({ code }) => code !== "no-replica"),
     ...(protection?.adjustments.filter(({ risky }) => risky) ?? []),
   ];
   const where = backup?.place ? ` on ${backup.place}` : "";
@@ -143,22 +143,25 @@ function fixes(rows: readonly GuestRow[]): string[] {
       protection && answered && !isWaiting && !isPaused
         ? [...protection.obstacles, ...protection.adjustments.filter(({ risky }) => risky)]
         : [];
-    const texts = new Set([...syncs, ...problems, ...cardsOf(protection)].flatMap(({ fix }) => fix ?? []));
-    return [...texts].map((fix) => ({
-      guest,
-      fix: fix.replace(/^tailmox replicate \d+ (?=\S+$)/, REPLICATE),
-    }));
+    const [unreplicated, others] = [true, false].map((is) =>
+      problems.filter(({ code }) => (code === "no-replica") === is),
+    );
+    const texts = new Set(
+      [...syncs, ...(others ?? []), ...cardsOf(protection)].flatMap(({ fix }) => fix ?? []),
+    );
+    return [
+      ...(unreplicated?.length ? [{ guest, target: protection?.node, fix: undefined }] : []),
+      ...[...texts].map((fix) => ({ guest, target: undefined, fix })),
+    ];
   });
   const unreachable = new Set(
     rows.flatMap(({ node, answered, failover = node }) => (answered ? [] : failover)),
   );
   return [
     ...[...unreachable].map((node) => `${node} is unreachable. If it has failed: tailmox failover ${node}`),
-    ...[...Map.groupBy(all, ({ fix }) => fix)].map(([fix, same]) => {
+    ...[...Map.groupBy(all, ({ fix, target }) => fix ?? target).values()].map((same) => {
       const ids = same.map(({ guest }) => guest);
-      return `Fix ${ids.join(", ")}: ${fix.replace(REPLICATE, `tailmox replicate ${ids.join(" ")} `)}`;
+      return `Fix ${ids.join(", ")}: ${same[0]?.fix ?? `tailmox replicate ${ids.join(" ")} ${same[0]?.target}`}`;
     }),
   ];
 }
-
-const REPLICATE = "tailmox replicate VMID... ";

@@ -20,7 +20,7 @@ import type { Cluster } from "../../model/cluster.ts";
 import { thinFactsOf } from "../../model/disks/probed.ts";
 import { readClusterFacts } from "../../model/guests/cluster-facts.ts";
 import { file } from "../../model/inspection/node-probes.ts";
-import { parseNodeFacts, readNodeFacts } from "../../model/placement/node-facts.ts";
+import { parseNodeFacts, ROOM_PROBES, readNodeFacts } from "../../model/placement/node-facts.ts";
 import { FAILOVERS_FILE, FAILOVERS_STATE } from "../../model/records/failover-format.ts";
 import { isOpen } from "../../model/records/failovers.ts";
 import { initialSyncs, QUEUE_FILE, type SyncProgress } from "../../model/records/initial-syncs.ts";
@@ -111,7 +111,7 @@ export async function readReplicaList(cluster: Cluster): Promise<ReplicaList> {
   const readFacts = (name: string) => {
     const host = hosts.get(name);
     const foreign = guests.filter(({ home }) => home !== name);
-    return host ? readNodeFacts(host, foreign) : parseNodeFacts(name, new Map());
+    return host ? readNodeFacts(host, foreign, ROOM_PROBES) : parseNodeFacts(name, new Map());
   };
   const [absent, facts, logs, nodes] = await Promise.all([
     sites.all.length > 1 ? readAbsent(cluster) : {},

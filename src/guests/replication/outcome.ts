@@ -6,7 +6,7 @@ import type { Cluster } from "../../model/cluster.ts";
 import { withReplicas } from "../../model/disks/probed.ts";
 import type { ReplicaFacts } from "../../model/disks/replicas.ts";
 import { readClusterFacts } from "../../model/guests/cluster-facts.ts";
-import { replicaNodes } from "../../model/placement/checks/volumes.ts";
+import { replicaNodes } from "../../model/placement/checks/unreplicated.ts";
 import { readNodeFacts } from "../../model/placement/node-facts.ts";
 import { planSnippets } from "../../model/replicas/snippets.ts";
 import { sameSiteWarnings } from "../../model/sites/layout.ts";

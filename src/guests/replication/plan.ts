@@ -316,9 +316,6 @@ export function syncNotes(planned: readonly PlannedSync[], toChange = "add --sch
     ...planned.flatMap(({ facts: { job } }) =>
       job ? [`Replication job ${job.id} is disabled until the initial sync is complete.`] : [],
     ),
-    ...planned.flatMap(({ facts: { guest } }) =>
-      guest.leftOut.map((disk) => `!! A disk of ${guest.title} is not replicated: ${disk}.`),
-    ),
   ];
 }
 

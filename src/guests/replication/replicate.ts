@@ -8,6 +8,7 @@ import { agreed, type Consent, type Ui } from "../../host/ui.ts";
 import type { Cluster } from "../../model/cluster.ts";
 import { settingSteps } from "../../model/parts/steps.ts";
 import { verdictOf } from "../../model/placement/assessment.ts";
+import { skipSteps } from "../../model/protection-plan/skip.ts";
 import { REPLICATION_PART } from "../../model/replicas/remembered.ts";
 import {
   AUTO_REPLICATE,
@@ -21,6 +22,7 @@ import { offloadWarnings } from "../../tailnet/cli/offload.ts";
 import { refreshFindings } from "./auto/accept.ts";
 import { previewAuto } from "./auto/preview.ts";
 import { planOptIn } from "./auto/thin.ts";
+import { leftOutLines, toldSteps } from "./left-out.ts";
 import { planOutcome } from "./outcome.ts";
 import { describeFindings, findSyncs, planSyncs, type SyncRequest, type SyncSettings } from "./plan.ts";
 import { planRemoval, type RemoveRequest } from "./remove.ts";
@@ -62,16 +64,21 @@ export async function replicateGuests(
   const { planned, replicated, skipped } = findings;
   phase[skipped.length > 0 ? "warn" : "ok"](`${planned.length} to replicate`);
   ui.progress.note(...describeFindings(findings));
-  const [syncs, { steps, losses, protections }] = await Promise.all([
+  const replicas = [...planned.map(({ facts }) => facts), ...replicated];
+  const plans = replicas.map(({ guest }) => guest.plan);
+  const [syncs, { steps, losses, protections }, leftOut, told] = await Promise.all([
     seedTo ? planSeedTo(cluster, config, planned, seedTo) : planSyncs(findings, options),
-    planOutcome(cluster, config, [...planned.map(({ facts }) => facts), ...replicated]),
+    planOutcome(cluster, config, replicas),
+    leftOutLines(replicas),
+    toldSteps(config, plans),
   ]);
   const plan = {
     ...syncs,
-    steps: [...steps, ...syncs.steps],
+    steps: [...skipSteps(plans), ...told, ...steps, ...syncs.steps],
     losses: [
       ...describeRuns(options.schedule ?? ""),
       ...syncs.losses,
+      ...leftOut,
       // The target sends as well, after a failover.
       ...(await offloadWarnings(planned.flatMap(({ facts }) => [facts.source, facts.target]))),
       ...losses,
@@ -140,7 +147,13 @@ export async function replicateAutomatically(
   phase[skipped.some(({ fix }) => fix) ? "warn" : "ok"](`${planned.length} to replicate`);
   const plan = {
     title: "Plan",
-    steps: await settingSteps(cluster, changes, [REPLICATION_PART]),
+    steps: [
+      ...(await toldSteps(
+        await cluster.config(),
+        planned.map(({ facts }) => facts.guest.plan),
+      )),
+      ...(await settingSteps(cluster, changes, [REPLICATION_PART])),
+    ],
     losses: [...describeRuns(schedule ?? ""), ...lines, ...thin.notes],
   };
   const details = {

@@ -1,34 +1,22 @@
+/** A guest's protection plan as the drivers use it. It is an error here if the plan gives the guest no replica. */
+
 import { throwAll, UserError } from "../../errors.ts";
-import {
-  allVolumesOf,
-  disksOf,
-  type GuestVolume,
-  isSet,
-  snapshotNames,
-  systemDiskOf,
-  volumesOf,
-} from "../../pve/guests/config.ts";
+import { snapshotNames } from "../../pve/guests/config.ts";
 import { type GuestSetup, readSetup } from "../../pve/guests/guest.ts";
-import { datasetIn, datasetOf, isShared, ownerOfVolume, storageOf } from "../../pve/guests/storage.ts";
-import { findClash, replicaStorage } from "../../pve/guests/storage-on-node.ts";
 import { type ClusterConfig, ownerOf } from "../../pve/nodes.ts";
 import type { ReplicaId } from "../../pve/replication/jobs.ts";
-import { fileContentOf } from "../../pve/traits/content-types.ts";
-import { isThin } from "../../storage/volume-names.ts";
-import { type Storages, whyUnreplicable } from "../storages/unreplicable.ts";
+import { blockingDisks, planProtection, replicatedDisks } from "../protection-plan/plan.ts";
+import type { PlanFacts, ProtectionPlan, UnreplicatedDisk } from "../protection-plan/types.ts";
+import { fixOf, whyOf } from "../protection-plan/wording.ts";
 
-/** What is replicated of a guest. */
 export interface ReplicatedGuest {
   readonly id: string;
   /** Such as "guest 104 (photos)". */
   readonly title: string;
   readonly volumes: readonly ReplicatedVolume[];
-  /** The disks that are not replicated, each with the reason. */
-  readonly leftOut: readonly string[];
-  /** The key of the system disk, if the target would not have that disk. */
-  readonly missingSystemDisk: string | undefined;
   /** The names of the snapshots that Proxmox knows about. */
   readonly snapshots: readonly string[];
+  readonly plan: ProtectionPlan;
 }
 
 export interface ReplicatedVolume {
@@ -39,83 +27,38 @@ export interface ReplicatedVolume {
   readonly dataset: string;
 }
 
-/**
- * Selects volumes from all sections of the configuration, as Proxmox's job will
- * (docs/facts/proxmox.md#migration-and-replication). Throws E_COPY_STORAGE for each disk that would stop that job. On
- * LVM-thin the snapshots are not replicated, and so neither is a volume that only they name.
- */
-export function replicatedGuest(setup: GuestSetup, cluster: Storages, target: string): ReplicatedGuest {
+/** Throws E_COPY_STORAGE for each disk that blocks the replica. */
+export function replicatedGuest(setup: GuestSetup, facts: PlanFacts, target: string): ReplicatedGuest {
   const { id, title } = setup;
-  const { storages } = cluster;
-  const volumes = new Map<string, ReplicatedVolume>();
-  const reasons = new Map<string, string>();
-  const errors: UserError[] = [];
-  const refuse = ({ why, fix }: { readonly why: string; readonly fix: string }) =>
-    errors.push(new UserError("E_COPY_STORAGE", `in ${title}, ${why}`, { likely: NEEDS, fix }));
-  const named = setup.pools.some(isThin) ? volumesOf(setup) : allVolumesOf(setup);
-  for (const volume of named.filter(({ isCdrom }) => !isCdrom)) {
-    const { volid, options } = volume;
-    const storage = storageOf(storages, volid);
-    const dataset = datasetOf(storage, volid);
-    const owner = ownerOfVolume(volid) ?? id;
-    const obstacle = whyUnreplicable(cluster, setup, volume, target);
-    const clash = findClash(storages, setup, volume, target);
-    if (clash) refuse(clash);
-    else if (/^(?:0|off|no|false)$/i.test(options.get("replicate") ?? "")) reasons.set(volid, "replicate=0");
-    else if (storage && isShared(storage)) reasons.set(volid, "on shared storage");
-    else if (storage && fileContentOf(volid))
-      reasons.set(volid, `an image that belongs to no guest, so ${target} needs its own copy`);
-    else if (storage && owner !== id) reasons.set(volid, `it belongs to guest ${owner}`);
-    else if (obstacle) refuse(obstacle);
-    else if (!storage || !dataset) errors.push(notOnStorage(setup, volume));
-    else
-      volumes.set(volid, {
-        storage: storage.id,
-        targetStorage: replicaStorage(storages, setup, volid, target)?.id,
-        dataset,
-      });
-  }
-  throwAll(errors);
-  const leftOut = [...reasons].flatMap(([volid, why]) => (volumes.has(volid) ? [] : [`${volid} (${why})`]));
-  if (volumes.size === 0) {
-    const skipped = disksOf(setup).filter(
-      ({ volid }) => reasons.get(volid) === "replicate=0" && datasetIn(storages, volid),
-    );
+  const plan = planProtection(setup, facts, target);
+  const volumes = replicatedDisks(plan).map(({ storage, targetStorage, dataset }) => ({
+    storage,
+    targetStorage,
+    dataset,
+  }));
+  // The owner may ask for a replica that lacks only the system disk (`assertHasSystemDisk`).
+  const blocking = blockingDisks(plan).filter(({ fate }) => fate === "blocks" || volumes.length === 0);
+  throwAll(blocking.map((disk) => refusalOf(plan, disk)));
+  if (volumes.length === 0) {
     throw new UserError("E_COPY_STORAGE", `${title} has no disk that can be replicated`, {
-      likely: leftOut.length > 0 ? `Proxmox does not replicate ${leftOut.join(", ")}` : "it has no disks",
-      fix:
-        skipped.length > 0
-          ? `clear "Skip replication" (replicate=0) in the options of ${skipped.map(({ slot }) => slot).join(", ")}`
-          : `give it a disk on ZFS or LVM-thin; or ${BACK_UP}`,
+      likely: NEEDS,
+      fix: "give it a disk on ZFS or LVM-thin",
     });
   }
   // The snapshot "vzdump" exists only during a backup, and "__base__" is that of a template.
   const snapshots = snapshotNames(setup).filter((name) => name !== "vzdump");
-  const system = setup.disks.find(({ slot }) => slot === systemDiskOf(setup)?.slot);
-  const missingSystemDisk =
-    system && !system.isShared && !volumes.has(system.volid) ? system.slot : undefined;
-  return {
-    id,
-    title,
-    volumes: [...volumes.values()],
-    leftOut,
-    missingSystemDisk,
-    snapshots: [...snapshots, "__base__"],
-  };
+  return { id, title, volumes, snapshots: [...snapshots, "__base__"], plan };
 }
-
-const BACK_UP = "back it up to a Proxmox Backup Server at another site";
 
 const NEEDS = "replication needs the same ZFS storage on both nodes, or LVM-thin on each of them";
 
-function notOnStorage(guest: GuestSetup, volume: GuestVolume): UserError {
-  const { slot, volid, options } = volume;
-  const orShared = isSet({ settings: options }, "shared")
-    ? ""
-    : `. If the other node has the same data at ${volid}, add shared=1 as well. Otherwise a failover starts the guest without ${slot}`;
-  return new UserError("E_COPY_STORAGE", `${slot} of ${guest.title} is not on a storage: ${volid}`, {
-    likely: NEEDS,
-    fix: `exclude it: set "Skip replication" (replicate=0) in the options of ${slot}${orShared}`,
+function refusalOf(plan: ProtectionPlan, disk: UnreplicatedDisk): UserError {
+  const isUnskippable = plan.kind === "zfs" && disk.use !== "system";
+  return new UserError("E_COPY_STORAGE", `in ${plan.guest.title}, ${whyOf(plan, disk)}`, {
+    likely: isUnskippable
+      ? "Proxmox's replication would fail on that volume, and cannot leave it out"
+      : NEEDS,
+    fix: fixOf(plan, disk),
   });
 }
 
@@ -143,16 +86,15 @@ export async function readReplicatedGuest(
 }
 
 /** Throws E_COPY_STORAGE if the replica would have only data disks, or only the tiny disk of the firmware. */
-export function assertHasSystemDisk({ title, missingSystemDisk: slot, leftOut }: ReplicatedGuest): void {
-  if (slot === undefined) return;
+export function assertHasSystemDisk({ title, plan }: ReplicatedGuest): void {
+  const [system] = blockingDisks(plan);
+  if (!system) return;
   throw new UserError(
     "E_COPY_STORAGE",
-    `${title} could not start from its replica, because its system disk ${slot} is not replicated`,
+    `${title} could not start from its replica, because its system disk ${system.volume.slot} is not replicated`,
     {
-      likely: `Proxmox does not replicate ${leftOut.join(", ")}`,
-      fix:
-        `put ${slot} on ZFS or LVM-thin, and clear "Skip replication" (replicate=0) in its options. ` +
-        "To replicate only the other disks, add --accept-risk no-system-disk",
+      likely: whyOf(plan, system),
+      fix: `${fixOf(plan, system)}. To replicate only the other disks, add --accept-risk no-system-disk`,
     },
   );
 }

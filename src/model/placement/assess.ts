@@ -4,11 +4,12 @@
  */
 
 import { byBootOrder, type GuestSetup, haServiceId, isMeantToRun } from "../../pve/guests/guest.ts";
-import { isAvailableOn } from "../../pve/guests/storage.ts";
 import { isRecoveredByHa, nodeAffinityOf, preferredNodes } from "../../pve/ha/rules.ts";
 import { isThin } from "../../storage/volume-names.ts";
 import { hasListedReplicas, hasPoolFor } from "../disks/probed.ts";
 import type { ClusterFacts } from "../guests/cluster-facts.ts";
+import { replicatedDisks, stepOf } from "../protection-plan/plan.ts";
+import { describeObstacles } from "../protection-plan/wording.ts";
 import { backingOf, servingGuests } from "../storages/locate.ts";
 import { type Assessment, type AssessOptions, dataTimeOf, isRisky, withoutData } from "./assessment.ts";
 import { Context } from "./checks/context.ts";
@@ -17,7 +18,8 @@ import { checkBootDevice } from "./checks/devices.ts";
 import { checkOf } from "./checks/keys.ts";
 import { checkSpace } from "./checks/space.ts";
 import { checkAvoided, checkHa, checkProperties } from "./checks/state.ts";
-import { checkVolumes, replicaNodes } from "./checks/volumes.ts";
+import { replicaNodes } from "./checks/unreplicated.ts";
+import { checkVolumes } from "./checks/volumes.ts";
 import { memoryNeedOf } from "./memory.ts";
 import type { NodeFacts } from "./node-facts.ts";
 import { failsOverOnlyByName } from "./routers.ts";
@@ -31,8 +33,9 @@ export function assessGuest(
   const context = new Context(cluster, guest, node, options);
   const source = checkVolumes(context);
   const { obstacles } = context;
+  const plan = context.isPlanned ? undefined : context.plan;
   // Without its data, nothing else about the guest matters on this node.
-  if (source.kind === "none") return withoutData(node.name, obstacles, [...context.unknowns]);
+  if (source.kind === "none") return { ...withoutData(node.name, obstacles, [...context.unknowns]), plan };
   if (guest.tool === "qm")
     for (const check of [checkDefaultArch, checkCpuCount, checkMachine]) check(context);
   for (const [key, value] of context.settings) {
@@ -46,6 +49,9 @@ export function assessGuest(
   checkProperties(context);
   checkHa(context, source);
   checkAvoided(context);
+  const stuck =
+    source.kind === "replica" && plan?.disks.some(({ fate }) => fate === "blocks") && describeObstacles(plan);
+  if (stuck) context.remarks.add(`its replica is no longer updated, because ${stuck.why}. Fix: ${stuck.fix}`);
   return {
     node: node.name,
     source,
@@ -54,6 +60,7 @@ export function assessGuest(
     cards: context.cards,
     unknowns: [...context.unknowns],
     remarks: [...context.remarks],
+    plan,
   };
 }
 
@@ -78,13 +85,7 @@ export function assessOnNodes(
     one.source.kind === "none" ? -one.unknowns.length : 0,
     // The node to which the guest is meant to be replicated explains best what is missing.
     Number(one.source.kind === "none" && !replicaNodes(cluster, guest).includes(one.node)),
-    Number(
-      one.source.kind === "none" &&
-        !couldHoldReplica(
-          guest,
-          nodes.find(({ name }) => name === one.node),
-        ),
-    ),
+    Number(one.source.kind === "none" && !couldHoldReplica(one, nodes)),
     one.adjustments.filter(isRisky).length,
     -dataTime(one),
     one.obstacles.length,
@@ -105,12 +106,11 @@ export function assessOnNodes(
   return isLeftToHa && !guest.pools.some(isThin) ? withChoiceOfHa(cluster, guest, ranked) : ranked;
 }
 
-/** Whether the node has the storage and the pool of each of the guest's disks. */
-function couldHoldReplica({ disks }: GuestSetup, node: NodeFacts | undefined): boolean {
-  return disks.every(
-    ({ storage, dataset }) =>
-      !storage || !dataset || (node && isAvailableOn(storage, node.name) && hasPoolFor(node, dataset)),
-  );
+/** Whether the node could get a replica, and has the pools for it. */
+function couldHoldReplica({ node, plan }: Assessment, nodes: readonly NodeFacts[]): boolean {
+  const facts = nodes.find(({ name }) => name === node);
+  if (!plan || !facts || stepOf(plan) === "none") return false;
+  return replicatedDisks(plan).every(({ dataset }) => hasPoolFor(facts, dataset));
 }
 
 /** HA chooses a node by its rules alone. If the guest cannot start there, it ends in HA's error state. */

@@ -4,6 +4,7 @@ import { listed } from "../../format.ts";
 import type { Backup, NodeBackups } from "../../pve/guests/backups.ts";
 import type { GuestSetup } from "../../pve/guests/guest.ts";
 import type { CardReach } from "../guests/reach.ts";
+import type { ProtectionPlan, Reason } from "../protection-plan/types.ts";
 import type { NodeFacts } from "./node-facts.ts";
 
 /** The data from which the guest would start. */
@@ -24,8 +25,18 @@ export function dataTimeOf(source: Source): number | undefined {
       : undefined;
 }
 
+/** Why a node lacks a volume. With "no-replica", nothing but a job is missing, and with "not-synced" only a run of it. */
+export type VolumeCode = Reason | "no-replica" | "not-synced" | "storage-lost";
+
+/** The code of an obstacle or an adjustment in --json. Whatever else a node lacks is told apart by its key. */
+export function codeOf({ code }: Pick<Obstacle, "code">): VolumeCode | "unsuitable-node" {
+  return code ?? "unsuitable-node";
+}
+
 /** A reason why the guest cannot start on the node. */
 export interface Obstacle {
+  /** It is set for a volume. See `codeOf`. */
+  readonly code?: VolumeCode | undefined;
   /** The configuration key, "ha" or "space". */
   readonly key: string;
   /** Such as "pve2 has 4 CPUs, but it needs 8". */
@@ -40,6 +51,7 @@ export interface Obstacle {
 
 /** A change to the guest's configuration with which it starts on the node. */
 export interface Adjustment {
+  readonly code?: VolumeCode | undefined;
   readonly key: string;
   /** Undefined deletes the key. `withSettings` in edit-config.ts applies it. */
   readonly value: string | undefined;
@@ -74,6 +86,8 @@ export interface Assessment {
   readonly unknowns: readonly string[];
   /** What else the user must know before agreeing. */
   readonly remarks: readonly string[];
+  /** What a replica on that node has or would have. Only the assessment of a failover has it. */
+  readonly plan?: ProtectionPlan | undefined;
   /** In a prediction: it is a router that a failover leaves out unless the user names it. */
   readonly onlyByName?: true;
 }

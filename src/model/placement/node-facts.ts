@@ -7,6 +7,7 @@ import { unix } from "../../host/unix-text.ts";
 import type { GuestSetup } from "../../pve/guests/guest.ts";
 import { isAvailableOn, listVolumes } from "../../pve/guests/storage.ts";
 import { parseStorageFacts, STORAGE_PROBES, type StorageFacts } from "../../storage/probes.ts";
+import { LIST_THIN } from "../../storage/thin/list.ts";
 import { NETWORK_UNIT } from "../records/network-status.ts";
 
 export interface NodeFacts extends StorageFacts {
@@ -77,6 +78,9 @@ export const NODE_PROBES = {
   ...STORAGE_PROBES,
 } as const satisfies Record<string, Probe>;
 
+/** For a command that says which disks would fit where. It also lists the thin pools of a node without a job on them. */
+export const ROOM_PROBES = { ...NODE_PROBES, nodeThin: { argv: LIST_THIN, seconds: 30 } } as const;
+
 /** The facts of a node that did not answer are those of no answers. */
 export function parseNodeFacts(name: string, answers: ReadonlyMap<string, Answer>): NodeFacts {
   const output = (probe: keyof typeof NODE_PROBES) => {
@@ -104,7 +108,11 @@ export function parseNodeFacts(name: string, answers: ReadonlyMap<string, Answer
 }
 
 /** Runs the probes, and also lists the shared storages of these guests. A node that does not answer is all unknown. */
-export async function readNodeFacts(host: Reader, guests: readonly GuestSetup[]): Promise<NodeFacts> {
+export async function readNodeFacts(
+  host: Reader,
+  guests: readonly GuestSetup[],
+  probes: Readonly<Record<string, Probe>> = NODE_PROBES,
+): Promise<NodeFacts> {
   const shared = guests
     .flatMap(({ sharedStorages }) => sharedStorages)
     .flatMap((storage) => (isAvailableOn(storage, host.name) ? storage.id : []));
@@ -116,7 +124,7 @@ export async function readNodeFacts(host: Reader, guests: readonly GuestSetup[])
   );
   const nodeFiles = { ...NODE_PROBES.nodeFiles, argv: [...READ_GUEST_FILES, ...new Set(lines)] } as const;
   const [gathered, volumes] = await Promise.all([
-    gather(host, { ...NODE_PROBES, nodeFiles }, 70_000),
+    gather(host, { ...probes, nodeFiles }, 70_000),
     Promise.all(
       [...new Set(shared)].map(async (id) => [id, await listVolumes(host, host.name, id)] as const),
     ),

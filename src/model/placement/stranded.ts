@@ -8,7 +8,8 @@ import { type ClusterFacts, readClusterFacts } from "../guests/cluster-facts.ts"
 import { assessOnNodes } from "./assess.ts";
 import type { Assessment } from "./assessment.ts";
 import { dataTimeOf } from "./assessment.ts";
-import { absentVolumes, replicaNodes } from "./checks/volumes.ts";
+import { replicaNodes } from "./checks/unreplicated.ts";
+import { absentVolumes } from "./checks/volumes.ts";
 import { type NodeFacts, parseNodeFacts, readNodeFacts } from "./node-facts.ts";
 
 /** A guest of a node that is being removed. `tailmox remove --json` prints these fields. */

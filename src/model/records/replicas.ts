@@ -6,6 +6,9 @@ import { timeWindow } from "./initial-syncs.ts";
 
 const REPLICAS_FILE = "/etc/pve/tailmox-replicas.json";
 
+/** The ID of the finding about a disk that a replica has begun to lack. It reports an event, so it is never resolved. */
+export const REPLICA_CHANGED = "replica-changed";
+
 const jobJson = z.object({
   id: line,
   /** The job's two nodes, in no particular order, because it reverses when the guest moves. */
@@ -46,6 +49,11 @@ const recordJson = z.object({
   lost: z.array(lostJson),
   /** The guest has left with its node. Its record is kept, because that host may join again. */
   hasLeft: z.boolean().optional(),
+  /**
+   * The volumes that the owner knows its replicas to lack. One with `foundMs` was in no plan, and has been reported since
+   * that time.
+   */
+  lacks: z.array(z.object({ id: z.string(), foundMs: z.number().optional() })).optional(),
   /** What a queued automatic sync will take on its target, so that other nodes do not plan with the same space. */
   claim: z
     .object({ target: nodeName, volumes: z.array(z.object({ dataset: line, bytes: z.number() })) })

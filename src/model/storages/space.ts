@@ -12,6 +12,17 @@ export interface SpaceNeed {
   readonly bytes: number;
 }
 
+/** A shortage of space. Its message has figures, so a finding, whose wording must not vary, uses `place` instead. */
+export class RoomError extends UserError {
+  constructor(
+    readonly place: { readonly node: string; readonly pool: string },
+    what: string,
+    why: { likely: string; fix: string },
+  ) {
+    super("E_COPY_ROOM", what, why);
+  }
+}
+
 /** What a new snapshot of these volumes needs. One without thin provisioning reserves its written data again. */
 export function snapshotNeeds(usages: Usages, volumes: readonly { readonly dataset: string }[]): SpaceNeed[] {
   return volumes.map(({ dataset }) => {
@@ -30,8 +41,8 @@ export function assertCapacity(
   const shortage = findShortage(usages, needs, marginBytes);
   if (!shortage) return;
   const { parent, available, missing } = shortage;
-  throw new UserError(
-    "E_COPY_ROOM",
+  throw new RoomError(
+    { node, pool: parent },
     `${shownName(parent)} on ${node} has ${size(available)} free, but ${size(available + missing)} is needed`,
     {
       likely:
@@ -90,6 +101,11 @@ function reserveOf(totalBytes: number, level: FillLimit): number {
   return level === "low" ? Math.min(500e9, 0.1 * totalBytes) : Math.min(1e12, 0.2 * totalBytes);
 }
 
+/** How much a pool takes before it reaches that fill level. */
+export function roomBefore({ freeBytes, totalBytes }: PoolSpace, level: FillLimit): number {
+  return Math.max(0, freeBytes - reserveOf(totalBytes, level));
+}
+
 export function hasQuota({ name }: PoolSpace): boolean {
   return name.includes("/");
 }
@@ -135,6 +151,13 @@ export function assertSourceRoom(
       bytes > 0 && !roomAfter(dirname(dataset), usages, [...own, ...others], limit).isEnough,
   );
   if (lacking.length > 0) throw sourceIsFull(node, lacking);
+}
+
+export function wouldGetFull(node: string, pool: string, likely: string): UserError {
+  return new UserError("E_COPY_ROOM", `${shownName(pool)} on ${node} would get too full`, {
+    likely,
+    fix: freeUpAdvice(node, poolOf(pool)),
+  });
 }
 
 export function sourceIsFull(node: string, needs: readonly SpaceNeed[]): UserError {

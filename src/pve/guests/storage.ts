@@ -9,7 +9,7 @@ import { isOn, listOf, type Section, setting, withSetting } from "../files/secti
 import { isThinStorage, thinNameOf } from "../files/thin-storages.ts";
 import { type Content, contentAllows, GUEST_DISKS, widenedContent } from "../traits/content-types.ts";
 import { hasTrait, storageTypeOf } from "../traits/storage-types.ts";
-import { allVolumesOf, disksOf, type GuestConfig, isReplicated } from "./config.ts";
+import { allVolumesOf, disksOf, type GuestConfig, isReplicated, systemDiskOf } from "./config.ts";
 
 /** Whether all nodes that have the storage see the same volumes on it. */
 export function isShared(storage: Section): boolean {
@@ -77,14 +77,15 @@ export function datasetIn(storages: readonly Section[], volid: string): string |
 }
 
 /**
- * Whether the disks that a job would replicate are on LVM-thin. A guest with such a disk on ZFS is Proxmox's to replicate,
- * and its thin volumes count like those on any other local storage.
+ * Whether the disks that a job would replicate are on LVM-thin. The system disk decides that, unless no job would
+ * replicate it. The volumes on the other kind of storage count like those on any other local storage.
  */
 export function isThinGuest(guest: Pick<GuestConfig, "settings">, storages: readonly Section[]): boolean {
-  const used = disksOf(guest)
-    .filter(isReplicated)
-    .map(({ volid }) => storageOf(storages, volid));
-  return used.some(isThinStorage) && !used.some(zfsPoolOf);
+  const disks = disksOf(guest).filter(isReplicated);
+  const used = disks.map(({ volid }) => storageOf(storages, volid));
+  if (!used.some(isThinStorage)) return false;
+  const system = systemDiskOf(guest)?.slot;
+  return !used.some(zfsPoolOf) || isThinStorage(used[disks.findIndex(({ slot }) => slot === system)]);
 }
 
 /** The last part of a volume's id. The id of a linked clone has its base before a slash, but its dataset does not. */

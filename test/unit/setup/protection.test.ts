@@ -15,10 +15,10 @@ const THIN = "lvmthin: data\n\tthinpool data\n\tvgname pve\n";
 const zfs = (pool: string, id = "data") => `zfspool: ${id}\n\tpool ${pool}\n`;
 
 test.each([
-  [/^Can be protected .*guest 100 of pve1.\n!! .* will lack scsi1/, THIN, THIN],
+  [/^Can be protected .*guest 100 of pve1.\n!! .* will lack scsi1 \(the disk \/dev\/sdb\)/, THIN, THIN],
   [/^Can be protected/, zfs("rpool/data"), zfs("rpool/data")],
-  [/^!! Not protected .*pve2 has no ZFS storage data on rpool/, zfs("rpool/data"), zfs("tank")],
-  [/^!! Not protected .*pve2 has no LVM-thin/, THIN, zfs("tank")],
+  [/^!! Not protected .*on the ZFS storage data, which pve2 does not have/, zfs("rpool/data"), zfs("tank")],
+  [/^!! Not protected .*on LVM-thin \(data\), but pve2 has no such/, THIN, zfs("tank")],
   [/^!! Not protected .*neither ZFS nor LVM-thin/, "lvm: data\n\tvgname pve\n", THIN],
 ])("the plan of the join says %p", (expected, first, second) =>
   simulate({ nodes: 1, standalone: 1, storage: "both" }, async (sim) => {

@@ -1,19 +1,14 @@
 import type { Problem } from "../../../model/problem.ts";
-import { isReplicated, volumesOf } from "../../../pve/guests/config.ts";
-import { mayHangWhenFrozen } from "../../../pve/guests/fuse.ts";
-import type { GuestSetup } from "../../../pve/guests/guest.ts";
-import type { ClusterConfig } from "../../../pve/nodes.ts";
-import { jobsOf } from "../../../pve/replication/jobs.ts";
-import { isThin } from "../../../storage/volume-names.ts";
+import { replicatedDisks } from "../../../model/protection-plan/plan.ts";
+import { usesFuse } from "../../../pve/guests/fuse.ts";
+import type { Surveyed } from "./survey.ts";
 
-/** A container on LVM-thin keeps its syncs when it gets FUSE or a second volume, but they promise less (quiesce.pl). */
-export function unfrozenSyncs(config: ClusterConfig, guest: GuestSetup): Omit<Problem, "members">[] {
-  const wanted = new Set(volumesOf(guest).flatMap((volume) => (isReplicated(volume) ? volume.volid : [])));
-  const volumes = guest.disks.flatMap(({ volid, dataset }) =>
-    wanted.has(volid) && dataset !== undefined && isThin(dataset) ? dataset : [],
+/** The syncs of a container with FUSE and several volumes on LVM-thin promise less than others (quiesce.pl). */
+export function unfrozenSyncs({ guest, plans }: Surveyed): Omit<Problem, "members">[] {
+  const hasSeveral = plans.some(
+    (plan) => plan.kind === "thin" && replicatedDisks(plan).filter(({ use }) => use !== "unused").length > 1,
   );
-  if (!mayHangWhenFrozen(guest, volumes)) return [];
-  if (!jobsOf(config, guest.id).some(({ kind }) => kind === "thin")) return [];
+  if (!hasSeveral || !usesFuse(guest)) return [];
   return [
     {
       id: "replica-not-frozen",

@@ -7,7 +7,8 @@
  * 3. The node claims the space in /etc/pve, and adds the syncs to its own queue. src/services/copy.ts does the rest.
  * 4. problems.ts reports what is left.
  *
- * Nothing here changes a job or a volume, or anything on another node.
+ * Nothing here changes a job or a volume, or anything on another node. A guest's configuration changes only if Proxmox's
+ * job needs "Skip replication" on one of its disks.
  */
 
 import { formatGuests } from "../../../format.ts";
@@ -17,6 +18,7 @@ import { isActiveOrMasked } from "../../../host/unit.ts";
 import type { Cluster } from "../../../model/cluster.ts";
 import type { Part, PartStep } from "../../../model/parts/part.ts";
 import { THIN_SERVICE } from "../../../model/parts/thin.ts";
+import { skipSteps } from "../../../model/protection-plan/skip.ts";
 import type { ReplicaRecord } from "../../../model/records/replicas.ts";
 import {
   changeRecords,
@@ -32,6 +34,7 @@ import {
   REPLICATE_THIN,
   REPLICATE_WINDOW,
 } from "../../../model/settings/keys.ts";
+import { leftOutProblems } from "../left-out.ts";
 import { type PlannedSync, targetNeeds } from "../plan.ts";
 import { areSyncsWaiting, enqueue, readQueue, SERVICE } from "../queue.ts";
 import { placeReplicas } from "./place.ts";
@@ -63,14 +66,22 @@ export const replicationPart: Part = {
       placement.planned.length > 0 &&
       !(await isMasked(cluster.here, SERVICE.unit)) &&
       (await areSyncsWaiting(cluster));
+    const skips = skipSteps([
+      ...survey.guests.flatMap(({ plans, busy }) => (settings.get(AUTO_REPLICATE) && !busy ? plans : [])),
+      ...(canQueue ? placement.planned.map(({ facts }) => facts.guest.plan) : []),
+    ]);
     return {
       steps: [
+        ...skips,
         ...(updates.length > 0 ? [recordStep(records, updates)] : []),
         ...(canQueue ? [queueStep(cluster, updated.records, survey, placement.planned)] : []),
         ...(survey.queue.some(({ isAutomatic }) => isAutomatic) ? [RESUME] : []),
       ],
-      isBookkeeping: !canQueue,
-      problems: problemsOf(view, survey, placement),
+      isBookkeeping: !canQueue && skips.length === 0,
+      problems: [
+        ...problemsOf(view, survey, placement),
+        ...survey.guests.flatMap(({ record, plans }) => leftOutProblems(record, plans)),
+      ],
     };
   },
 };

@@ -4,7 +4,9 @@ import { UserError } from "../../../errors.ts";
 import type { Cluster } from "../../../model/cluster.ts";
 import { driver } from "../../../model/disks/disks.ts";
 import type { ReplicaFacts, ReplicaReader } from "../../../model/disks/replicas.ts";
-import { assertHasSystemDisk, replicatedGuest } from "../../../model/disks/replicated-guest.ts";
+import { replicatedGuest } from "../../../model/disks/replicated-guest.ts";
+import { leftOutDisks, planProtection } from "../../../model/protection-plan/plan.ts";
+import { describeObstacles, MAY_HANG } from "../../../model/protection-plan/wording.ts";
 import { PLANNED_ABSENCE_FILE, parsePlannedAbsence } from "../../../model/records/planned-absence.ts";
 import type { ReplicaRecord } from "../../../model/records/replicas.ts";
 import { hasNoReplicaTag, predecessorOf } from "../../../model/replicas/remembered.ts";
@@ -19,11 +21,12 @@ import { isSameSite, siteOf } from "../../../model/sites/sites.ts";
 import {
   assertSourceRoom,
   type FillLimit,
+  RoomError,
   snapshotNeeds,
   sourceIsFull,
+  wouldGetFull,
 } from "../../../model/storages/space.ts";
 import { isSet } from "../../../pve/guests/config.ts";
-import { mayHangWhenFrozen } from "../../../pve/guests/fuse.ts";
 import { byBootOrder, isMeantToRun } from "../../../pve/guests/guest.ts";
 import { datasetsIn } from "../../../pve/guests/storage.ts";
 import type { PveNode } from "../../../pve/nodes.ts";
@@ -32,7 +35,7 @@ import type { Usages } from "../../../storage/pool.ts";
 import { isThin } from "../../../storage/volume-names.ts";
 import { expectedMbit, type PlannedSync, planSync, type SyncSettings, withSettingsOf } from "../plan.ts";
 import { type ClusterView, isRestorable, type Survey, type Surveyed } from "./survey.ts";
-import { Target } from "./target.ts";
+import { storageOn, Target } from "./target.ts";
 import { notOptedIn } from "./thin.ts";
 
 export interface Placement {
@@ -67,6 +70,13 @@ interface Option {
   /** The guest's sync, after those of its templates. */
   readonly syncs: readonly (PlannedSync & Pick<Surveyed, "guest" | "busy">)[];
   readonly freeBytes: number;
+  /** It is also true if there is no other node to choose. */
+  readonly starts: boolean;
+}
+
+function byPreference(a: Option, b: Option): number {
+  const lacking = ({ syncs }: Option) => syncs.flatMap(({ facts }) => leftOutDisks(facts.guest.plan)).length;
+  return lacking(a) - lacking(b) || a.syncs.length - b.syncs.length || b.freeBytes - a.freeBytes;
 }
 
 class Placer implements Placement {
@@ -93,11 +103,13 @@ class Placer implements Placement {
   async place(one: Surveyed): Promise<void> {
     if (this.isPlanned(one.guest.id)) return;
     const errors: UserError[] = [];
-    for (const names of await this.candidatesOf(one)) {
-      const options: Option[] = [];
+    const options: Option[] = [];
+    const groups = await this.candidatesOf(one);
+    for (const names of groups) {
+      const group: Option[] = [];
       for (const name of names) {
         try {
-          options.push(await this.tryOn(one, name));
+          group.push(await this.tryOn(one, name, groups.flat().length > 1));
         } catch (error) {
           if (!(error instanceof UserError)) throw error;
           // It is what an earlier sync with this VMID has sent, and is about to delete.
@@ -106,15 +118,16 @@ class Placer implements Placement {
           errors.push(error);
         }
       }
-      const [best] = options.sort((a, b) => a.syncs.length - b.syncs.length || b.freeBytes - a.freeBytes);
-      if (!best) continue;
-      // A busy guest is checked all the same, so that a nightly backup does not end its finding and raise it again.
-      if (best.syncs.some(({ busy }) => busy !== undefined)) return;
-      for (const { facts } of best.syncs) best.target.add(facts);
-      this.planned.push(...best.syncs);
-      return;
+      options.push(...group.sort(byPreference));
+      if (group.some(({ starts }) => starts)) break;
     }
-    this.refused.set(one.guest.id, errors.length > 0 ? errors : [noOtherSite(this.view, one)]);
+    // A replica on a node that cannot start the guest as it is still keeps its data, and `doctor` says what to change.
+    const best = options.find(({ starts }) => starts) ?? options[0];
+    if (!best) this.refused.set(one.guest.id, errors.length > 0 ? errors : [noOtherSite(this.view, one)]);
+    // A busy guest is checked all the same, so that a nightly backup does not end its finding and raise it again.
+    if (!best || best.syncs.some(({ busy }) => busy !== undefined)) return;
+    for (const { facts } of best.syncs) best.target.add(facts);
+    this.planned.push(...best.syncs);
   }
 
   private isAgreed({ guest, record }: Surveyed): boolean {
@@ -141,7 +154,7 @@ class Placer implements Placement {
     );
   }
 
-  private async tryOn(one: Surveyed, name: string): Promise<Option> {
+  private async tryOn(one: Surveyed, name: string, hasChoice: boolean): Promise<Option> {
     const target = cached(this.targets, name, () => new Target(this.cluster, this.view, name));
     const own = await this.syncOf(one, name);
     const syncs = [own];
@@ -159,8 +172,9 @@ class Placer implements Placement {
     this.assertSourceRoom(all, own.facts.onSource, limit);
     const freeBytes = await target.assertRoom(all, limit);
     // The owner chose the node that this one replaces, and `doctor` reports it if the guest cannot start there.
-    if (!one.replacements.includes(name)) await target.assertStarts(one.guest, own.facts);
-    return { target, syncs, freeBytes };
+    const starts =
+      !hasChoice || one.replacements.includes(name) || (await target.starts(one.guest, own.facts));
+    return { target, syncs, freeBytes, starts };
   }
 
   /** Counts the snapshots that the queued and planned syncs have yet to take, too. Throws E_COPY_ROOM. */
@@ -183,12 +197,18 @@ class Placer implements Placement {
   private async syncOf(one: Surveyed, name: string): Promise<Option["syncs"][number]> {
     const { config } = this.view;
     const { source } = this.survey;
+    // The job that a replacement continues may have been created without the system disk.
+    const obstacles =
+      !one.replacements.includes(name) && describeObstacles(planProtection(one.guest, config, name));
+    if (obstacles)
+      throw new UserError("E_COPY_STORAGE", obstacles.why, {
+        likely: "that disk has to be in the replica",
+        fix: obstacles.fix,
+      });
     const guest = replicatedGuest(one.guest, config, name);
-    if (!one.replacements.includes(name)) assertHasSystemDisk(guest);
     if (!this.isAgreed(one)) throw notOptedIn();
-    const volumes = guest.volumes.map(({ dataset }) => dataset);
     // A guest whose job ended with its node has been replicated before, with the owner's knowledge.
-    if (mayHangWhenFrozen(one.guest, volumes) && !one.record.lost.some(isRestorable)) throw mayDeadlock(name);
+    if (guest.plan.mayHang && !one.record.lost.some(isRestorable)) throw new MayHang(name);
     if (!(await cached(this.online, name, () => this.cluster.isOnline(name)))) throw offline(name);
     const job = findJob(config, { guest: guest.id, target: name });
     if (job) throw unfinishedJob(job.id, source.name);
@@ -198,9 +218,11 @@ class Placer implements Placement {
     );
     const facts = await this.readReplica(guest, name);
     const { sync } = await planSync(facts, request, mbit).catch((error: unknown) => {
-      throw error instanceof UserError && error.code === "E_COPY_ROOM"
-        ? sourceIsFull(source.name, snapshotNeeds(facts.onSource, facts.disks))
-        : error;
+      if (!(error instanceof RoomError)) throw error;
+      const { node, pool } = error.place;
+      throw node === source.name && !isThin(pool)
+        ? sourceIsFull(node, snapshotNeeds(facts.onSource, facts.disks))
+        : wouldGetFull(node, storageOn(guest, node, pool), error.likely);
     });
     return { facts, sync, guest: one.guest, busy: one.busy };
   }
@@ -263,14 +285,15 @@ function unfinishedJob(job: string, node: string): UserError {
   });
 }
 
-function mayDeadlock(node: string): UserError {
-  return new UserError("E_COPY_GUEST", USES_FUSE, {
-    likely: "Proxmox warns that freezing a container with a FUSE mount can deadlock",
-    fix: `if it mounts nothing with FUSE, or if you accept that risk: tailmox replicate VMID ${node}`,
-  });
+/** The owner is meant to decide, so this is no reason for an alert. */
+export class MayHang extends UserError {
+  constructor(node: string) {
+    super("E_COPY_GUEST", MAY_HANG, {
+      likely: "Proxmox warns that freezing a container with a FUSE mount can deadlock",
+      fix: `if it mounts nothing with FUSE, or if you accept that risk: tailmox replicate VMID ${node}`,
+    });
+  }
 }
-
-export const USES_FUSE = "it has the feature FUSE, and could hang when a replication run freezes it";
 
 function noTemplate(template: string, node: string): UserError {
   return new UserError("E_COPY_GUEST", `template ${template} has no replica on ${node}`, {

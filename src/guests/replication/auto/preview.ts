@@ -6,6 +6,7 @@ import type { Host } from "../../../host/host.ts";
 import type { Cluster } from "../../../model/cluster.ts";
 import { assertNoOlderNodes } from "../../../model/disks/thin/refusals.ts";
 import { GIVE_UP_NOTE } from "../../../model/parts/thin.ts";
+import { skipSteps } from "../../../model/protection-plan/skip.ts";
 import { readShaping } from "../../../model/records/bandwidth.ts";
 import { NO_REPLICA_TAG, readRecords } from "../../../model/replicas/remembered.ts";
 import {
@@ -17,9 +18,10 @@ import {
 import type { Settings } from "../../../model/settings/settings.ts";
 import { onlineNode } from "../../../model/splits/online.ts";
 import { offloadWarnings } from "../../../tailnet/cli/offload.ts";
+import { leftOutLines } from "../left-out.ts";
 import { describeTransfer, type PlannedSync, syncNotes } from "../plan.ts";
 import { isWanted, placeReplicas, RATE_ADVICE } from "./place.ts";
-import { fixesOf, forAll, reasonsOf } from "./problems.ts";
+import { because, fixesOf, reasonsOf } from "./problems.ts";
 import { surveyNode } from "./survey.ts";
 import type { Target } from "./target.ts";
 
@@ -78,6 +80,10 @@ export async function previewAuto(cluster: Cluster, settings: Settings, before: 
   }
   const lines = [
     ...plannedLines(planned),
+    ...(await leftOutLines(planned.map(({ facts }) => facts))),
+    ...skipSteps(planned.map(({ facts }) => facts.guest.plan)).map(
+      ({ title }) => `For Proxmox's replication, tailmox will ${title}.`,
+    ),
     ...skippedLines(skipped),
     ...(await offloadWarnings([...senders, ...planned.map(({ facts }) => facts.target)])),
     ...syncNotes(planned, `set ${REPLICATE_SCHEDULE.key} beforehand`),
@@ -106,11 +112,11 @@ function plannedLines(planned: readonly PlannedSync[]): string[] {
 function skippedLines(skipped: readonly Skipped[]): string[] {
   return [...Map.groupBy(skipped, ({ why, fix }) => `${why} ${fix}`).values()].flatMap((same) => {
     const ids = same.map(({ guest }) => guest);
-    const [why, fix] = [forAll(ids, same[0]?.why ?? ""), same[0]?.fix];
+    const [why, fix] = [because(ids) + (same[0]?.why ?? ""), same[0]?.fix];
     return fix === undefined
-      ? `Skipping ${formatGuests(ids)}: ${why}.`
+      ? `Skipping ${formatGuests(ids)}${why}.`
       : [
-          `!! Cannot replicate ${formatGuests(ids)}: ${why}.`,
+          `!! Cannot replicate ${formatGuests(ids)}${why}.`,
           `   Fix: ${fix.replaceAll("VMID", ids.join(" "))}`,
         ];
   });

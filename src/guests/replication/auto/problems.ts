@@ -3,16 +3,18 @@
 import { summaryOf, type UserError } from "../../../errors.ts";
 import { formatGuests } from "../../../format.ts";
 import type { Problem } from "../../../model/problem.ts";
+import { skipSteps } from "../../../model/protection-plan/skip.ts";
 import type { LostJob } from "../../../model/records/replicas.ts";
 import { NO_REPLICA_TAG } from "../../../model/replicas/remembered.ts";
-import { REPLICATE_THIN } from "../../../model/settings/keys.ts";
+import { AUTO_REPLICATE, REPLICATE_THIN } from "../../../model/settings/keys.ts";
 import { isSameSite, siteOf } from "../../../model/sites/sites.ts";
+import { systemDiskOf } from "../../../pve/guests/config.ts";
 import { isThin } from "../../../storage/volume-names.ts";
 import { unfrozenSyncs } from "./fuse.ts";
-import { isWanted, type Placement, USES_FUSE } from "./place.ts";
+import { isWanted, MayHang, type Placement } from "./place.ts";
 import { type ClusterView, isRestorable, type Survey, type Surveyed } from "./survey.ts";
 
-/** In `what`, GUESTS stands for "guests 100, 104", and in `fix`, VMID stands for "100 104". */
+/** In `what`, GUESTS stands for "guests 100, 104", BECAUSE introduces a reason, and in `fix`, VMID stands for "100 104". */
 type Draft = Omit<Problem, "members">;
 
 export function problemsOf(view: ClusterView, { guests }: Survey, { refused }: Placement): Problem[] {
@@ -20,14 +22,19 @@ export function problemsOf(view: ClusterView, { guests }: Survey, { refused }: P
     const errors = refused.get(one.guest.id) ?? [];
     const own =
       one.missed.length > 0 ? one.missed.map((job) => loss(view, one, job, errors)) : gap(view, one, errors);
-    return [...own, ...unfrozenSyncs(view.config, one.guest)].map((draft) => ({ draft, guest: one.guest }));
+    return [...own, ...unfrozenSyncs(one), ...unskipped(view, one)].map((draft) => ({
+      draft,
+      guest: one.guest,
+    }));
   });
   return [...Map.groupBy(drafts, ({ draft }) => JSON.stringify(draft)).values()].flatMap((same) => {
     const ids = same.map(({ guest }) => guest.id).sort((a, b) => Number(a) - Number(b));
     return same.slice(0, 1).map(({ draft, guest }) => ({
       ...draft,
       members: [guest.home],
-      what: forAll(ids, draft.what).replace("GUESTS", ids.length === 1 ? guest.title : formatGuests(ids)),
+      what: draft.what
+        .replace("GUESTS", ids.length === 1 ? guest.title : formatGuests(ids))
+        .replace(BECAUSE, because(ids)),
       fix: draft.fix.replaceAll("VMID", ids.join(" ")),
     }));
   });
@@ -83,7 +90,7 @@ function loss(view: ClusterView, one: Surveyed, job: LostJob, errors: readonly U
 /** A guest that is about to get its first replica is no finding. */
 function gap({ settings }: ClusterView, one: Surveyed, errors: readonly UserError[]): Draft[] {
   const what = (reason: string) =>
-    `GUESTS on ${one.guest.home} cannot be replicated automatically: ${reason}`;
+    `GUESTS on ${one.guest.home} cannot be replicated automatically${BECAUSE}${reason}`;
   const why = "If that site fails, no other site has a replica. tailmox tries again every 5 min.";
   if (errors.length === 0) {
     if (!isWanted(one) || one.busy === undefined) return [];
@@ -91,11 +98,13 @@ function gap({ settings }: ClusterView, one: Surveyed, errors: readonly UserErro
     return [{ id: "not-replicated", level: "advice", what: what(one.busy), why, fix }];
   }
   // An offline node has an alert of its own, and a guest on other storage may be protected by its backups.
+  const system = systemDiskOf(one.guest)?.slot;
   const isCovered = one.guest.disks.some(
-    ({ dataset }) => dataset !== undefined && (!isThin(dataset) || settings.get(REPLICATE_THIN)),
+    ({ slot, dataset }) =>
+      slot === system && dataset !== undefined && (!isThin(dataset) || settings.get(REPLICATE_THIN)),
   );
   const codes = errors.map(({ code }) => code);
-  const isDeliberate = errors.some(({ message }) => message === USES_FUSE);
+  const isDeliberate = errors.some((error) => error instanceof MayHang);
   const isUrgent = isCovered && !isDeliberate && !codes.includes("E_MEMBER_UNREACHED");
   const fix = `${fixesOf(errors)}. To do without a replica, add the tag ${NO_REPLICA_TAG}`;
   return [
@@ -110,9 +119,25 @@ function gap({ settings }: ClusterView, one: Surveyed, errors: readonly UserErro
   ];
 }
 
-/** Makes a reason that was written for one guest fit several. */
-export function forAll(ids: readonly string[], reason: string): string {
-  return ids.length === 1 ? reason : reason.replace(/(?<=^|[:;] )it\b/g, "each").replace(/\bits\b/g, "their");
+const BECAUSE = "BECAUSE";
+
+/** Introduces a reason that was written for one guest. */
+export function because(ids: readonly string[]): string {
+  return ids.length === 1 ? ": " : ", each because ";
+}
+
+/** Without automatic replication, the timer does not change a guest's disks. The job's failure has its own alert. */
+function unskipped({ settings }: ClusterView, { guest, plans }: Surveyed): Draft[] {
+  if (settings.get(AUTO_REPLICATE)) return [];
+  return plans
+    .filter((plan) => skipSteps([plan]).length > 0)
+    .map((plan) => ({
+      id: "disk-not-skipped",
+      level: "advice",
+      what: `${guest.title} has a disk that Proxmox cannot replicate to ${plan.target}`,
+      why: 'Its job fails until that disk has "Skip replication" set.',
+      fix: `replicate it without that disk: tailmox replicate ${guest.id} ${plan.target}`,
+    }));
 }
 
 export function reasonsOf(errors: readonly UserError[]): string {

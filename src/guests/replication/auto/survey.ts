@@ -5,6 +5,8 @@ import { unix } from "../../../host/unix-text.ts";
 import { activitiesOf } from "../../../model/activity/activity.ts";
 import { readActivityFacts } from "../../../model/activity/read.ts";
 import { hindranceTo } from "../../../model/activity/rules.ts";
+import { planProtection, stepOf } from "../../../model/protection-plan/plan.ts";
+import type { ProtectionPlan } from "../../../model/protection-plan/types.ts";
 import type { InitialSync } from "../../../model/records/initial-syncs.ts";
 import type { LostJob, ReplicaRecord } from "../../../model/records/replicas.ts";
 import { RESTORES_STATE } from "../../../model/records/restores.ts";
@@ -23,8 +25,9 @@ import { allVolumesOf, isReplicated, systemDiskOf } from "../../../pve/guests/co
 import { type GuestSetup, readConfigFiles, setupOf } from "../../../pve/guests/guest.ts";
 import { HA_RESOURCES, requestedState } from "../../../pve/ha/resources.ts";
 import type { ClusterConfig, PveNode } from "../../../pve/nodes.ts";
-import { jobsOf } from "../../../pve/replication/jobs.ts";
+import { jobsOf, type ReplicationJob } from "../../../pve/replication/jobs.ts";
 import { isThin } from "../../../storage/volume-names.ts";
+import { withLeftOut } from "../left-out.ts";
 import { readQueue } from "../queue.ts";
 
 export interface ClusterView {
@@ -54,6 +57,8 @@ export interface Surveyed {
   /** What has to end before its initial sync may be queued. */
   readonly busy: string | undefined;
   readonly isQueued: boolean;
+  /** One for each of its jobs and initial syncs, unless that is for another kind of storage than its disks. */
+  readonly plans: readonly ProtectionPlan[];
 }
 
 /** Throws if one of the state files cannot be used. */
@@ -80,15 +85,39 @@ export async function surveyNode(view: ClusterView, source: PveNode, home: strin
     .filter(({ id, text }) => text !== "" && config.homes.get(id) === home)
     .map(({ id, tool, text }): Surveyed => {
       const guest = setupOf({ id, tool, home, ha: requestedState(resources, id) }, text, config.storages);
-      const record = observeJobs(records.get(id), guest, jobs.get(id) ?? [], seen);
+      const own = jobs.get(id) ?? [];
+      const plans = plansOf(config, guest, own, queue);
+      const record = withLeftOut(observeJobs(records.get(id), guest, own, seen), plans);
       const isRestored = restores?.restores.some(
         (one) => one.vmid === id || (one.guest === id && !one.isTest),
       );
       const unfit = isRestored ? "it is being restored" : whyUnfit(guest, text);
       const isQueued = queue.some((sync) => sync.guest === id && !sync.cancelled);
-      return { guest, record, isQueued, busy: whyBusy(guest), ...needsOf(view, guest, record, unfit) };
+      return { guest, record, isQueued, plans, busy: whyBusy(guest), ...needsOf(view, guest, record, unfit) };
     });
   return { source, queue, guests };
+}
+
+function plansOf(
+  config: ClusterConfig,
+  guest: GuestSetup,
+  jobs: readonly ReplicationJob[],
+  queue: readonly InitialSync[],
+): ProtectionPlan[] {
+  const kinds = new Map([
+    ...queue
+      .filter((sync) => sync.guest === guest.id && !sync.cancelled)
+      .map(({ target, isThin }) => [target, isThin ? "thin" : "zfs"] as const),
+    ...jobs
+      .filter(({ isBeingRemoved }) => !isBeingRemoved)
+      .map(({ target, kind }) => [target, kind] as const),
+  ]);
+  return [...kinds]
+    .filter(([target]) => config.members.has(target))
+    .flatMap(([target, kind]) => {
+      const plan = planProtection(guest, config, target);
+      return plan.kind === kind && stepOf(plan) !== "none" ? plan : [];
+    });
 }
 
 /** Why there is nothing to protect, at least for now. */

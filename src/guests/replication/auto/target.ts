@@ -1,24 +1,23 @@
 /** What a node can still take, once everything that is on its way there has arrived. */
 
 import { dirname } from "node:path/posix";
-import { UserError } from "../../../errors.ts";
 import type { Cluster } from "../../../model/cluster.ts";
 import { withReplicas } from "../../../model/disks/probed.ts";
 import type { ReplicaFacts } from "../../../model/disks/replicas.ts";
+import type { ReplicatedGuest } from "../../../model/disks/replicated-guest.ts";
 import { readClusterFacts } from "../../../model/guests/cluster-facts.ts";
 import { assessGuest } from "../../../model/placement/assess.ts";
-import type { Obstacle } from "../../../model/placement/assessment.ts";
 import { type NodeFacts, readNodeFacts } from "../../../model/placement/node-facts.ts";
 import type { InitialSync } from "../../../model/records/initial-syncs.ts";
 import { onlineNode } from "../../../model/splits/online.ts";
-import { type FillLimit, freeUpAdvice, roomAfter, type SpaceNeed } from "../../../model/storages/space.ts";
+import { type FillLimit, roomAfter, type SpaceNeed, wouldGetFull } from "../../../model/storages/space.ts";
 import { parseSections } from "../../../pve/files/section-file.ts";
 import { isSet } from "../../../pve/guests/config.ts";
 import type { GuestSetup } from "../../../pve/guests/guest.ts";
 import { snippetsOf } from "../../../pve/guests/snippets.ts";
 import { type HaConfig, nodeAffinityOf } from "../../../pve/ha/rules.ts";
 import type { Usages } from "../../../storage/pool.ts";
-import { isThin, poolOf } from "../../../storage/volume-names.ts";
+import { poolOf, THIN_PREFIX } from "../../../storage/volume-names.ts";
 import { targetNeeds } from "../plan.ts";
 import { readQueue } from "../queue.ts";
 import type { ClusterView } from "./survey.ts";
@@ -46,7 +45,11 @@ export class Target {
     const datasets = all[0]?.onTarget ?? new Map();
     const planned = [...own, ...this.added, ...this.claimed(datasets)];
     const leftAfter = (needs: readonly SpaceNeed[]) =>
-      Math.min(...own.map(({ dataset }) => this.leftIn(dirname(dataset), datasets, needs, limit)));
+      Math.min(
+        ...all.flatMap(({ guest, disks }) =>
+          disks.map(({ dataset }) => this.leftIn(guest, dirname(dataset), datasets, needs, limit)),
+        ),
+      );
     leftAfter(planned);
     const unclaimed = (await this.readQueued()).filter(({ guest }) => !this.claimOf(guest));
     const requested = unclaimed.flatMap(({ datasets: names, leftBytes }) =>
@@ -55,13 +58,17 @@ export class Target {
     return leftAfter([...planned, ...requested]);
   }
 
-  private leftIn(parent: string, datasets: Usages, needs: readonly SpaceNeed[], limit: FillLimit) {
+  private leftIn(
+    guest: ReplicatedGuest,
+    parent: string,
+    datasets: Usages,
+    needs: readonly SpaceNeed[],
+    limit: FillLimit,
+  ) {
     const { left, isEnough } = roomAfter(parent, datasets, needs, limit);
     if (isEnough) return left;
-    throw new UserError("E_COPY_ROOM", `${parent} on ${this.name} would get too full`, {
-      likely: `automatic replication leaves ${limit === "low" ? "10 % or 500 GB" : "20 % or 1 TB"} free`,
-      fix: freeUpAdvice(this.name, poolOf(parent)),
-    });
+    const likely = `automatic replication leaves ${limit === "low" ? "10 % or 500 GB" : "20 % or 1 TB"} free`;
+    throw wouldGetFull(this.name, storageOn(guest, this.name, parent), likely);
   }
 
   async hasSyncOf(id: string): Promise<boolean> {
@@ -95,18 +102,13 @@ export class Target {
     return this.queued;
   }
 
-  /** Throws E_COPY_GUEST unless the guest would start here. Memory does not count, because the owner can free it in an outage. */
-  async assertStarts(guest: GuestSetup, { disks, source }: ReplicaFacts): Promise<void> {
-    if (isSet(guest, "template")) return;
+  /** Whether the guest is known to start here as it is. Memory does not count, because the owner can free it in an outage. */
+  async starts(guest: GuestSetup, { disks, source }: ReplicaFacts): Promise<boolean> {
+    if (isSet(guest, "template")) return true;
     const { name } = this;
     this.offer ??= this.readOffer();
     const { facts, node } = await this.offer;
-    if (!node.hardware || (!node.datasets && !guest.pools.some(isThin))) {
-      throw new UserError("E_COPY_GUEST", `the hardware or the datasets of ${name} could not be read`, {
-        likely: "the node is overloaded, or a pool does not respond",
-        fix: `on ${name}: zpool status`,
-      });
-    }
+    if (!node.hardware) return false;
     // The snippets are copied once the guest has a job.
     const snippets = snippetsOf(guest, facts.storages).map(({ volid }) => [volid, COPIED] as const);
     const future = {
@@ -116,21 +118,12 @@ export class Target {
     const jobs = parseSections(`local: ${guest.id}-0\n\ttarget ${name}\n`);
     const home = this.homes.get(source.name) ?? (await readNodeFacts(source, []));
     this.homes.set(source.name, home);
-    // What only HA's own recovery cannot cope with is no reason to go without a replica, but its rules are.
+    // What only HA's own recovery cannot cope with does not count, but its rules do.
     const { obstacles } = assessGuest({ ...facts, jobs }, { ...guest, ha: undefined }, future, {
       home,
       overcommit: true,
     });
-    const all = [
-      ...obstacles.filter(({ key }) => key !== "lock"),
-      forbiddenByHa(facts.ha, guest, name) ?? [],
-    ].flat();
-    if (all.length === 0) return;
-    const reasons = all.map(({ why }) => `it could not start on ${name}: ${why}`);
-    throw new UserError("E_COPY_GUEST", reasons.join("; "), {
-      likely: "automatic replication chooses only a node that could start the guest",
-      fix: `${[...new Set(all.map(({ fix }) => fix))].join(". Also, ")}. Or replicate it anyway: tailmox replicate VMID ${name}`,
-    });
+    return obstacles.every(({ key }) => key === "lock") && !isForbiddenByHa(facts.ha, guest, name);
   }
 
   private async readOffer() {
@@ -142,11 +135,15 @@ export class Target {
   }
 }
 
+/** A pool under the name that the owner finds on a node. On LVM-thin, the target may use another storage than the guest. */
+export function storageOn({ volumes, plan }: ReplicatedGuest, node: string, pool: string): string {
+  const there = volumes.find(({ dataset }) => dirname(dataset) === pool)?.targetStorage;
+  return there !== undefined && node === plan.target ? THIN_PREFIX + there : pool;
+}
+
 const COPIED = { kind: "executable", digest: undefined };
 
-function forbiddenByHa(ha: HaConfig, { id, ha: state }: GuestSetup, node: string): Obstacle | undefined {
+function isForbiddenByHa(ha: HaConfig, { id, ha: state }: GuestSetup, node: string): boolean {
   const rule = state === undefined ? undefined : nodeAffinityOf(ha, id);
-  if (!rule?.isStrict || rule.priorities.has(node)) return undefined;
-  const fix = rule.setNodes(new Map(rule.priorities).set(node, 0));
-  return { key: "ha", why: `${rule.title} does not allow that node`, fix };
+  return rule?.isStrict === true && !rule.priorities.has(node);
 }

@@ -1,5 +1,6 @@
 /** What the service of the initial syncs does on behalf of automatic replication. */
 
+import { planProtection } from "../../../model/protection-plan/plan.ts";
 import type { InitialSync } from "../../../model/records/initial-syncs.ts";
 import {
   changeRecords,
@@ -12,7 +13,6 @@ import {
 import { AUTO_REPLICATE, REPLICATE_THIN } from "../../../model/settings/keys.ts";
 import { readSettings } from "../../../model/settings/settings.ts";
 import { isSet } from "../../../pve/guests/config.ts";
-import { mayHangWhenFrozen } from "../../../pve/guests/fuse.ts";
 import { readSetup } from "../../../pve/guests/guest.ts";
 import type { ClusterConfig } from "../../../pve/nodes.ts";
 import { findJob, jobsOf } from "../../../pve/replication/jobs.ts";
@@ -31,7 +31,7 @@ export async function whyCancelled(config: ClusterConfig, sync: InitialSync): Pr
   if (sync.datasets.length === 0) return "the guest has other disks, and has to be checked again";
   const guest = await readSetup(config, sync.guest);
   if (hasNoReplicaTag(guest)) return "its tag excludes the guest";
-  const mayHang = mayHangWhenFrozen(guest, sync.datasets);
+  const { mayHang } = planProtection(guest, config, sync.target);
   if (hasBegun && !mayHang) return undefined;
   const [settings, records] = await Promise.all([readSettings(here), readRecords(here)]);
   const { claim, lost } = recordOf(records.get(guest.id), guest);

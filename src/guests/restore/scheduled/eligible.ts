@@ -1,7 +1,7 @@
 /** Which guests and disks get scheduled restore points. */
 
 import { hasIndependentSnapshots } from "../../../model/disks/names.ts";
-import { moveAdvice, moveToThinAdvice } from "../../../model/storages/unreplicable.ts";
+import { moveAdvice, moveToThinAdvice } from "../../../model/protection-plan/move-advice.ts";
 import { hasTag, isImage, isReplicated, isSet, systemDiskOf, volumesOf } from "../../../pve/guests/config.ts";
 import type { GuestSetup } from "../../../pve/guests/guest.ts";
 import { type GuestSnapshot, NO_POINTS_TAG } from "../../../pve/guests/snapshots.ts";

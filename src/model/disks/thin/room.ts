@@ -1,10 +1,11 @@
 /** A full thin pool stops all of its guests, so nothing of ours is added to one that is nearly full. */
 
+import { dirname } from "node:path/posix";
 import { UserError } from "../../../errors.ts";
 import { size } from "../../../format.ts";
 import { findLv, lvPath, type ThinPool } from "../../../storage/thin/list.ts";
 import { THIN_LIMITS } from "../../parts/thin.ts";
-import type { SpaceNeed } from "../../storages/space.ts";
+import { RoomError, type SpaceNeed } from "../../storages/space.ts";
 import type { ThinNode } from "./pools.ts";
 
 /** Throws E_COPY_ROOM unless the pools of these volumes stay below the limit with that much more in them. */
@@ -23,10 +24,14 @@ export function assertRoom(
         own.reduce((sum, { bytes }) => sum + bytes, 0),
       );
     if (!pool || !problem) continue;
-    throw new UserError("E_COPY_ROOM", `the thin pool ${lvPath(pool)} on ${node} ${problem}`, {
-      likely: `a full pool stops all of its guests, so tailmox adds nothing beyond ${100 * THIN_LIMITS.refuse} %`,
-      fix: `free up space on ${node}. To see what uses it, run there: tailmox doctor --space; lvs`,
-    });
+    throw new RoomError(
+      { node, pool: dirname(own[0]?.dataset ?? "") },
+      `the thin pool ${lvPath(pool)} on ${node} ${problem}`,
+      {
+        likely: `a full pool stops all of its guests, so tailmox adds nothing beyond ${100 * THIN_LIMITS.refuse} %`,
+        fix: `free up space on ${node}. To see what uses it, run there: tailmox doctor --space; lvs`,
+      },
+    );
   }
 }
 

@@ -1,9 +1,12 @@
 import { quote } from "../../../host/ssh.ts";
 import { nextSettings, type Settings } from "../../../pve/guests/config.ts";
 import type { GuestSetup } from "../../../pve/guests/guest.ts";
+import { roomOf } from "../../disks/room.ts";
 import type { ClusterFacts } from "../../guests/cluster-facts.ts";
 import type { CardReach } from "../../guests/reach.ts";
-import type { Adjustment, AssessOptions, Obstacle } from "../assessment.ts";
+import { planProtection } from "../../protection-plan/plan.ts";
+import type { ProtectionPlan } from "../../protection-plan/types.ts";
+import type { Adjustment, AssessOptions, Obstacle, VolumeCode } from "../assessment.ts";
 import type { Hardware, NodeFacts } from "../node-facts.ts";
 
 /** Checks one setting of a guest against a node, and reports to the context. */
@@ -36,6 +39,16 @@ export class Context {
     this.settings = nextSettings(guest);
     this.isPlanned = (options.purpose ?? "failover") !== "failover";
     this.origin = options.origin ?? guest.home;
+  }
+
+  private knownPlan: ProtectionPlan | undefined;
+
+  /** What a replica on the node has, or would have. */
+  get plan(): ProtectionPlan {
+    const { cluster, guest, node, options } = this;
+    const room = roomOf(cluster.storages, options.home ? [options.home, node] : [node]);
+    this.knownPlan ??= planProtection(guest, { ...cluster, room }, node.name);
+    return this.knownPlan;
   }
 
   get isOrigin(): boolean {
@@ -74,14 +87,14 @@ export class Context {
 
   /** The guest starts only with this change. */
   adjust(adjustment: Adjustment): void {
-    const { key, why, fix } = adjustment;
-    if (this.isPlanned) this.block({ key, why, fix });
+    const { code, key, why, fix } = adjustment;
+    if (this.isPlanned) this.block({ code, key, why, fix });
     else this.adjustments.set(key, adjustment);
   }
 
   /** The guest starts only without this setting. */
-  omit(kind: Adjustment["kind"], key: string, why: string, fix: string): void {
-    this.adjust({ kind, key, value: undefined, summary: `without ${key}`, why, fix });
+  omit(kind: Adjustment["kind"], key: string, why: string, fix: string, code?: VolumeCode): void {
+    this.adjust({ code, kind, key, value: undefined, summary: `without ${key}`, why, fix });
   }
 
   /** The guest starts only with other virtual hardware, which the user has to ask for. */

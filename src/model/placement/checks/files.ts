@@ -8,7 +8,7 @@ import { isAvailableOn, isShared } from "../../../pve/guests/storage.ts";
 import type { Check, Context } from "./context.ts";
 import { whyNotPath } from "./devices.ts";
 import { moveAdvice, whyStorageIsLost, whyStorageIsSilent } from "./storages.ts";
-import { replicaNodes } from "./volumes.ts";
+import { replicaNodes } from "./unreplicated.ts";
 
 export const checkHookscript: Check = (context, key, volid) => {
   const { name } = context.node;

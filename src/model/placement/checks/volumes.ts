@@ -25,14 +25,13 @@ import {
   zfsPoolOf,
 } from "../../../pve/guests/storage.ts";
 import { replicaStorage, volidOn } from "../../../pve/guests/storage-on-node.ts";
-import { jobsOf } from "../../../pve/replication/jobs.ts";
 import { diskContent, genericContent } from "../../../pve/traits/content-types.ts";
 import { hasTrait } from "../../../pve/traits/storage-types.ts";
 import { isThin } from "../../../storage/volume-names.ts";
 import { findReplica } from "../../disks/probed.ts";
 import type { ClusterFacts } from "../../guests/cluster-facts.ts";
+import { fixOf, whyOf } from "../../protection-plan/wording.ts";
 import { isSplitByRename, MERGE_ADVICE } from "../../storages/renamed-storage.ts";
-import { whyUnreplicable } from "../../storages/unreplicable.ts";
 import type { Source } from "../assessment.ts";
 import type { NodeFacts } from "../node-facts.ts";
 import { Context } from "./context.ts";
@@ -46,29 +45,15 @@ import {
   whyStorageIsLost,
   whyStorageIsSilent,
 } from "./storages.ts";
-
-export function jobsOfGuest({ jobs }: Pick<ClusterFacts, "jobs">, { id, home }: GuestSetup) {
-  return jobsOf({ jobs, homes: new Map([[id, home]]) }, id);
-}
-
-/** The nodes on which a job keeps a replica of the guest. A job that is being removed keeps none. */
-export function replicaNodes(cluster: Pick<ClusterFacts, "jobs">, guest: GuestSetup): string[] {
-  return jobsOfGuest(cluster, guest).flatMap((job) => (job.isBeingRemoved ? [] : job.target));
-}
-
-/** Why a node does not have a volume. */
-interface Missing {
-  readonly why: string;
-  readonly fix: string;
-  /** The node may have it, but could not tell. */
-  readonly isUnknown?: boolean;
-  /** Proxmox refuses to migrate a guest with this volume. */
-  readonly stopsMigration?: boolean;
-  /** Its storage fails together with the node or the site. */
-  readonly isLost?: boolean;
-  /** No storage of the two nodes could hold a replica. */
-  readonly needsBackup?: boolean;
-}
+import {
+  isWorthOffering,
+  jobsOfGuest,
+  type Missing,
+  offLostStorage,
+  replicaNodes,
+  unreplicated,
+  withoutReplica,
+} from "./unreplicated.ts";
 
 /** The last sync of a replica, "present" for a volume that needs none, or why the volume is missing. */
 type Presence = number | "present" | Missing;
@@ -133,7 +118,7 @@ function checkBackup(
     const why = [lacking.why, unusable ?? [], unread].flat().join(", and ");
     const elsewhere = `${moveAdvice(context, "its backups")} (tailmox help backups)`;
     const fix = whyLost && lacking.needsBackup ? elsewhere : lacking.fix;
-    context.obstacles.splice(0, Infinity, { key: system.slot, why, fix });
+    context.obstacles.splice(0, Infinity, { code: lacking.code, key: system.slot, why, fix });
     return { kind: "none" };
   }
   if ("why" in backup.target) context.block({ key: system.slot, ...backup.target });
@@ -170,7 +155,7 @@ function checkPresentDisk(context: Context, { slot: key, volid, role, options }:
 
 function reportMissing(context: Context, disk: GuestVolume, missing: Missing, isSystem: boolean): void {
   const { slot: key, role } = disk;
-  const { why, fix } = missing;
+  const { code, why, fix } = missing;
   if (missing.isUnknown) context.unknowns.add(why);
   if (context.options.purpose === "migration" && missing.stopsMigration)
     context.blockMigration({ key, why, fix });
@@ -178,7 +163,7 @@ function reportMissing(context: Context, disk: GuestVolume, missing: Missing, is
   // An image that is attached as a disk is usually the boot loader.
   else if (isSystem || isImage(disk))
     context.changeHardware({ key, why, fix }, `without ${key}`, { [key]: undefined });
-  else context.omit("data", key, why, fix);
+  else context.omit("data", key, why, fix, code);
   if (role === "firmware" && context.adjustments.has(key))
     context.remarks.add(
       key.startsWith("efi")
@@ -213,8 +198,11 @@ function locate(context: Context, volume: GuestVolume): Presence {
       fix: context.set("--delete", slot),
       stopsMigration: true,
     };
+  // The job of a guest on LVM-thin does not send its ZFS volumes, so a dataset of such a name would be an old one.
   const dataset =
-    zfsPoolOf(storage) || hasThinReplica(context, volid) ? datasetOf(storage, volid) : undefined;
+    (zfsPoolOf(storage) && !guest.pools.some(isThin)) || hasThinReplica(context, volid)
+      ? datasetOf(storage, volid)
+      : undefined;
   const isFile = volume.isCdrom || isImage(volume);
   // Setting up such a storage on the other node would not bring the disk there.
   if (!context.isPlanned && !isFile && dataset === undefined && !(storage && isShared(storage)))
@@ -222,25 +210,14 @@ function locate(context: Context, volume: GuestVolume): Presence {
   const unusable = storage && whyNotStorage(context, storage, volume);
   if (unusable) return unusable;
   const lost = storage && (volume.isCdrom ? whyCdIsLost : whyStorageIsLost)(context, storage);
-  if (lost) return { why: lost, fix: moveAdvice(context, slot), isLost: true };
+  if (lost) return { code: "storage-lost", why: lost, fix: offLostStorage(context, volume), isLost: true };
   if (storage && isShared(storage)) return locateShared(context, volume, storage);
   if (isFile) return locateImage(context, volume);
   if (context.isPlanned || dataset === undefined) return "present";
 
-  const replicate = `tailmox replicate ${guest.id} ${node.name}`;
-  const hasJob = replicaNodes(cluster, guest).includes(node.name);
-  if (!isReplicated(volume)) {
-    const included = context.set(
-      `--${slot}`,
-      withProperty(context.settings.get(slot) ?? "", "replicate", undefined),
-    );
-    return {
-      why: `${slot} has "Skip replication" set (replicate=0)`,
-      fix: hasJob ? included : `${included}; then ${replicate}`,
-    };
-  }
   // Without a job, a dataset of the same name may be a leftover of another guest.
-  if (!hasJob) return { why: `${node.name} has no replica of ${volid}`, fix: replicate };
+  if (!isReplicated(volume) || !replicaNodes(cluster, guest).includes(node.name))
+    return withoutReplica(context, volume);
   return locateReplica(context, volume, dataset);
 }
 
@@ -254,14 +231,8 @@ function hasThinReplica({ cluster, guest, node }: Context, volid: string): boole
   );
 }
 
-function withoutReplica({ cluster, guest, node }: Context, volume: GuestVolume): Missing {
-  const replicate = `tailmox replicate ${guest.id} ${node.name}`;
-  const obstacle = whyUnreplicable(cluster, guest, volume, node.name);
-  if (!obstacle) return { why: `${node.name} has no replica of ${volume.volid}`, fix: replicate };
-  return obstacle.needsBackup ? obstacle : { ...obstacle, fix: `${obstacle.fix}; then ${replicate}` };
-}
-
-function locateReplica(context: Context, { slot, volid }: GuestVolume, dataset: string): Presence {
+function locateReplica(context: Context, volume: GuestVolume, dataset: string): Presence {
+  const { slot, volid } = volume;
   const { node, cluster, guest } = context;
   const { name } = node;
   if (isThin(dataset)) checkThinReplica(context, dataset, slot);
@@ -269,19 +240,14 @@ function locateReplica(context: Context, { slot, volid }: GuestVolume, dataset: 
   if (replica && "why" in replica) return { ...replica, isUnknown: true };
   // A dataset without a replication snapshot is half of an initial sync.
   if (!replica?.syncedMs) {
-    const owner = ownerOfVolume(volid) ?? guest.id;
-    if (owner !== guest.id)
-      return {
-        why: `${volid} belongs to guest ${owner}, so the job of guest ${guest.id} does not replicate it`,
-        fix: `give it a disk of its own, or replicate guest ${owner} to ${name}`,
-      };
+    if ((ownerOfVolume(volid) ?? guest.id) !== guest.id) return withoutReplica(context, volume);
     const job = jobsOfGuest(cluster, guest).find(({ target }) => target === name);
     // `replicate` enables a job only if that overwrites no unreplicated changes.
     const fix =
       job?.isEnabled && job.kind === "zfs"
         ? `on ${guest.home}: pvesr schedule-now ${job.id}`
         : `tailmox replicate ${guest.id} ${name}`;
-    return { why: `${volid} has not been replicated to ${name} yet`, fix };
+    return { code: "not-synced", why: `${volid} has not been replicated to ${name} yet`, fix };
   }
   if (replica.isLocked)
     context.block({
@@ -310,9 +276,12 @@ function whyNotStorage(context: Context, own: Section, volume: GuestVolume): Mis
       `is not available on ${node.name}`,
       `--nodes ${setting(storage, "nodes")},${node.name}`,
     );
-    if (isSplitByRename(cluster.storages, storage, node.name)) return { ...missing, fix: MERGE_ADVICE };
+    if (isSplitByRename(cluster.storages, storage, node.name))
+      return { ...missing, code: "renamed-storage", fix: MERGE_ADVICE };
     if (!isPlanned && !volume.isCdrom && !isShared(storage) && !isImage(volume))
-      return { ...withoutReplica(context, volume), why: missing.why };
+      return withoutReplica(context, volume);
+    if (!isPlanned && !volume.isCdrom && isShared(storage) && !isWorthOffering(context, storage))
+      return { ...missing, code: "shared-storage", fix: offLostStorage(context, volume) };
     return { ...missing, fix: `set up that storage on ${node.name}, then: ${missing.fix}` };
   }
   const needed = isImage(volume) ? "iso" : diskContent(guest);
@@ -365,7 +334,8 @@ function importImage(context: Context, slot: string, volid: string): string {
 }
 
 /** A bind mount, or a disk of the node. Even if the other node has the same path, only `shared=1` says that it is the same. */
-function locatePath(context: Context, { slot, volid, options }: GuestVolume): Presence {
+function locatePath(context: Context, volume: GuestVolume): Presence {
+  const { slot, volid, options } = volume;
   const { node, guest, isOrigin } = context;
   const isMarked = isSet({ settings: options }, "shared");
   const lost = isMarked && whyPathIsLost(context, volid);
@@ -383,7 +353,15 @@ function locatePath(context: Context, { slot, volid, options }: GuestVolume): Pr
   );
   const marked = `${unmarked},replicate=0,shared=1`;
   const fix = `if ${volid} has the same content on ${guest.home} and ${node.name}, ${context.set(`--${slot}`, marked)}`;
-  return { why, fix, stopsMigration: true };
+  const disk = context.isPlanned ? undefined : unreplicated(context, volume);
+  if (!disk) return { why, fix, stopsMigration: true };
+  const mayBeCopy = ["directory", "device"].includes(node.files.get(volid)?.kind ?? "");
+  const backUp = fixOf(context.plan, disk);
+  return {
+    code: disk.reason,
+    why: whyOf(context.plan, disk),
+    fix: mayBeCopy ? `${backUp}. Or, ${fix}` : backUp,
+  };
 }
 
 const EMPTY_DRIVE = "none,media=cdrom";

@@ -31,7 +31,7 @@ test("each guest has a verdict, and the summary is followed by the fixes", () =>
                                            12
       102        pve1  pve2     4 min ago  starts on pve2 without usb0
       103        pve1  pve2     4 min ago  starts on pve2 without mp0
-          /srv/films belongs to pve1
+          mp0 is a bind mount of /srv/films
       104        pve1  -        -          NOT PROTECTED
       105        pve1  -        -          NOT PROTECTED
       106        pve1  -        -          starts on pve2
@@ -40,8 +40,8 @@ test("each guest has a verdict, and the summary is followed by the fixes", () =>
       4 of 7 guests survive the loss of their node.
       Of these, 1 would start without a disk, a directory or a script.
       Fix 101: on pve1: qm set 101 --cores 8
-      Fix 103: if /srv/films has the same content on pve1 and pve2, on pve1:
-        pct set 103 --mp0 /srv/films,mp=/films,replicate=0,shared=1
+      Fix 103: copy the files of bind mounts to another site yourself, because
+        Proxmox's backups skip them too (tailmox help everyday)
       Fix 104, 105: tailmox replicate 104 105 pve2"
     `);
     const [, mail, stick] = await sim.run("pve2", listReplicas);

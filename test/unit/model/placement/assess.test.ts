@@ -50,8 +50,8 @@ cases("disks", [
     "boot: order=ide2;virtio0;scsi0\nvirtio0: lvm:vm-1-disk-0",
     "no data: virtio0 is on lvm, which is neither ZFS nor LVM-thin",
   ],
-  ["boot: cdn\nbootdisk: sata0\nsata0: /dev/sdb", "no data: /dev/sdb belongs to a"],
-  ["scsi0: only-a:vm-1-disk-0", "no data: the storage only-a of scsi0 is not available on b"],
+  ["boot: cdn\nbootdisk: sata0\nsata0: /dev/sdb", "no data: sata0 is the disk /dev/sdb of a"],
+  ["scsi0: only-a:vm-1-disk-0", "no data: scsi0 is on the ZFS storage only-a, which b does not have"],
   ["scsi0: lvm-a:vm-1-disk-0", "no data: scsi0 is on lvm-a, which is neither ZFS nor LVM-thin"],
   [
     "scsi0: nas:1/d.raw",
@@ -334,14 +334,22 @@ cases("a migration", [
 
 test.each<[string, Case, string]>([
   ["cores: 4\nsockets: 2", {}, "on a: qm set 1 --sockets 1 --cores 4"],
-  ["scsi0: zfs:vm-1-disk-0,replicate=0,size=1G", {}, "on a: qm set 1 --scsi0 zfs:vm-1-disk-0,size=1G"],
+  [
+    "scsi0: zfs:vm-1-disk-0,replicate=0,size=1G",
+    {},
+    "if b has room for scsi0, on a: qm set 1 --scsi0 zfs:vm-1-disk-0,size=1G",
+  ],
   ["scsi1: zfs:vm-1-disk-1", {}, "on a: pvesr schedule-now 1-0"],
   [
     "scsi1: zfs:vm-1-disk-1",
     { cluster: { jobs: "local: 1-0\n\ttarget b\n\tdisable\n" } },
     "tailmox replicate 1 b",
   ],
-  ["scsi0: lvm:vm-1-disk-0", {}, "on a: qm disk move 1 scsi0 zfs --delete 1; then tailmox replicate 1 b"],
+  [
+    "scsi0: lvm:vm-1-disk-0",
+    {},
+    "if zfs has room for scsi0 at both sites, on a: qm disk move 1 scsi0 zfs --delete 1",
+  ],
   [
     "scsi0: lvm:vm-1-disk-0",
     {
@@ -350,13 +358,17 @@ test.each<[string, Case, string]>([
           "lvm: lvm\n\nzfspool: roots\n\tpool p\n\tcontent rootdir\n\nzfspool: off\n\tpool o\n\tdisable\n",
       },
     },
-    "back it up to a storage that b can reach (tailmox help backups)",
+    "back up the guest to a storage at another site (tailmox help backups)",
   ],
-  ["scsi1: zfs:vm-7-disk-0", {}, "give it a disk of its own, or replicate guest 7 to b"],
+  [
+    "scsi1: zfs:vm-7-disk-0",
+    {},
+    "back up the data of scsi1 to a storage at another site (tailmox help backups)",
+  ],
   [
     `${CT}mp0: /mnt/my films,mp=/x`,
     {},
-    "if /mnt/my films has the same content on a and b, on a: pct set 1 --mp0 '/mnt/my films,mp=/x,replicate=0,shared=1'",
+    "copy the files of bind mounts to another site yourself, because Proxmox's backups skip them too (tailmox help everyday)",
   ],
   [
     "net0: virtio,bridge=dmz",

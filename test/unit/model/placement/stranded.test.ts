@@ -104,7 +104,7 @@ test("a guest goes to a node that sees its shared disks, or that has its replica
       name: "box",
       home: "pve2",
       missing: ["/srv"],
-      obstacles: ["/srv belongs to pve3"],
+      obstacles: ["mp0 is a bind mount of /srv"],
     },
   ]);
 });

@@ -1,13 +1,12 @@
 import { expect, test } from "bun:test";
 import { simulate } from "../../../../sim/simulator.ts";
 import { jobsIn, PAIR } from "../../../model/disks/thin/service/simulated.ts";
-import { replicate } from "../simulated.ts";
 import { auto, editGuest, settle } from "./simulated.ts";
 
 const FUSE = "features: fuse=1\n";
 const TWO = ["local-lvm", "local-lvm"];
 
-test("on LVM-thin, FUSE is an obstacle only for a container with several replicated volumes", () =>
+test("on LVM-thin, FUSE is no obstacle, and only a container with several replicated volumes is mentioned", () =>
   simulate(PAIR, async (sim) => {
     await sim.addGuest("100", { kind: "ct", config: FUSE });
     await sim.addGuest("101", { kind: "ct", config: `${FUSE}mp5: /srv,mp=/srv,replicate=0\n` });
@@ -15,10 +14,9 @@ test("on LVM-thin, FUSE is an obstacle only for a container with several replica
     await sim.addGuest("103", { kind: "ct", config: FUSE, disks: TWO });
     editGuest(sim, "103", (text) => text.replace(/^mp\d+: .*/m, "$&,replicate=0"));
     await sim.run("pve1", auto());
-    expect(await settle(sim)).toMatchObject([{ fix: expect.stringContaining("tailmox replicate 102 pve2") }]);
-    expect(await jobsIn(sim)).toEqual(["100", "101", "103"].map((id) => `${id}-thin0 pve1 pve2`));
-    await sim.run("pve1", replicate({ guests: ["102"], target: "pve2" }));
-    await settle(sim);
+    expect(await settle(sim)).toMatchObject([
+      { id: "replica-not-frozen", what: expect.stringContaining("102") },
+    ]);
     expect(await jobsIn(sim)).toHaveLength(4);
   }));
 

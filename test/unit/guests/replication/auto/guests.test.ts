@@ -51,13 +51,15 @@ test("its plan says what goes where and what does not, and it refuses to saturat
   simulate(TWO_SITES, async (sim) => {
     await sim.addGuest("100");
     await sim.addGuest("101", { config: tagged("") });
-    await sim.addGuest("102", { config: "scsi1: local-lvm:vm-102-disk-1\n", running: false });
+    await sim.addGuest("102", { config: "unused1: local-lvm:vm-102-disk-1\n", running: false });
     sim.log.length = 0;
     await sim.run("pve3", auto({ dryRun: true, window: "23:00-07:00" }));
     const plan = sim.output.join("\n");
     expect(plan).toMatch(/from pve1 to pve3 at 80 Mbit\/s: .* only during 23:00-07:00\n +guest 100/);
     expect(plan).toContain("Skipping guest 101: it has the tag tailmox-no-replica.");
-    expect(plan).toMatch(/!! Cannot replicate guest 102: .*scsi1 is on local-lvm.*\n +Fix: /);
+    expect(plan).toMatch(
+      /!! Cannot replicate guest 102: the storage local-lvm of unused1 is not defined.*\n +Fix: /,
+    );
     const refusal = await sim.run("pve3", auto({ limitMbit: undefined })).catch((error: unknown) => error);
     expect(refusal).toMatchObject({ code: "E_BANDWIDTH_UNKNOWN" });
     expect(sim.logged(/./)).toEqual([]);

@@ -51,6 +51,13 @@ test("it counts a sync that the owner has queued on another node", () =>
     expect(sim.node("pve2").read(QUEUE_FILE)).toBeUndefined();
   }));
 
+test("a guest that the only other site cannot start as it is still gets its replica there", () =>
+  withAuto(async (sim) => {
+    await sim.addGuest("100", { config: "cores: 512\n", running: false });
+    expect(await settle(sim)).toEqual([]);
+    expect(jobs(sim)).toEqual(["100-0 pve3"]);
+  }));
+
 test("memory never decides whether a guest gets a replica", () =>
   withAuto(async (sim) => {
     await sim.addGuest("100", { config: "memory: 99999\n" });
@@ -95,12 +102,6 @@ test.each<[string, string, (sim: Simulator) => unknown]>([
   ["the site of pve1 is not known", "danger", (sim) => set(sim, [forNode(SITE, "pve1"), undefined])],
   ["no node at another site", "danger", (sim) => set(sim, [forNode(SITE, "pve3"), "home"])],
   ["could saturate the uplink", "danger", (sim) => set(sim, [REPLICATE_RATE, undefined])],
-  ["could not start on pve3", "danger", (sim) => editGuest(sim, "100", (text) => `${text}cores: 512\n`)],
-  [
-    "/dev/sdb; scsi2",
-    "danger",
-    (sim) => editGuest(sim, "100", (text) => `${text}scsi1: /dev/sdb\nscsi2: /dev/sdc\n`),
-  ],
 ])("without a target it reports: %s", (reason, level, prepare) =>
   withAuto(async (sim) => {
     await sim.addGuest("100");

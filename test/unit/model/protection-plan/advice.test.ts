@@ -1,6 +1,7 @@
 import { expect, test } from "bun:test";
 import { obstacleOf } from "../../../../src/errors.ts";
 import { replicatedGuest } from "../../../../src/model/disks/replicated-guest.ts";
+import type { Room } from "../../../../src/model/protection-plan/types.ts";
 import { parseSections, type Section, withSetting } from "../../../../src/pve/files/section-file.ts";
 import { withoutSnapshots } from "../../../../src/pve/guests/edit-config.ts";
 import { setupOf } from "../../../../src/pve/guests/guest.ts";
@@ -14,17 +15,17 @@ const zfs = (id: string, pool: string, nodes: string) =>
   `zfspool: ${id}\n\tpool ${pool}\n\tnodes ${nodes}\n\n`;
 const thin = (nodes: string) => `lvmthin: local-lvm\n\tthinpool data\n\tvgname pve\n\tnodes ${nodes}\n\n`;
 const root = (nodes: string) => zfs("local-zfs", "rpool/data", nodes);
-const disk = (storage: string, slot = 0) => `scsi${slot}: ${storage}:vm-100-disk-${slot}\n`;
+const disk = (storage: string, slot = 0) => `scsi${slot}: ${storage}:vm-100-disk-${slot},size=8G\n`;
+const ROOMY: Room = { freeIn: () => 1e12, toSend: () => 0 };
 
 /** Two hosts with guest 100 on pve1, reduced to what the advised commands need and change. */
 class Hosts {
   storages: Section[];
   config: string;
+  readonly jobs = [];
   readonly homes = new Map([["100", "pve1"]]);
   /** Such as "pve1 rpool/data". */
   datasets: string[];
-  /** The directories that are not empty. */
-  readonly occupied: string[] = [];
 
   constructor(storages: string, config: string) {
     this.storages = parseSections(storages);
@@ -42,7 +43,7 @@ class Hosts {
 
   async advice(): Promise<string | undefined> {
     const guest = setupOf({ id: "100", home: "pve1", tool: "qm", ha: undefined }, this.config, this.storages);
-    return (await obstacleOf(() => replicatedGuest(guest, this, "pve2")))?.fix;
+    return (await obstacleOf(() => replicatedGuest(guest, { ...this, room: ROOMY }, "pve2")))?.fix;
   }
 
   follow(advice: string): void {
@@ -64,8 +65,6 @@ class Hosts {
         section,
       );
     const [pool, last] = [`${node} ${id}`, `${node} ${args.at(-1)}`];
-    const needsEmpty = command === "zpool create" ? `/${args.at(-2)}` : program === "rmdir" && verb;
-    if (needsEmpty && this.occupied.includes(needsEmpty)) throw new Error(`${needsEmpty} is not empty`);
     if (command === "pvesm remove") this.storages = this.storages.filter((one) => one.id !== id);
     else if (command === "pvesm add")
       this.storages.push(withOptions({ type: id, id: args[0] ?? "", settings: [] }));
@@ -75,14 +74,13 @@ class Hosts {
       expect([`${node} rpool`, ...this.configured().map(poolOf)]).not.toContain(pool);
     else if (command === "zpool import")
       this.datasets = this.datasets.map((name) => name.replace(pool, last));
-    else if (command === "zpool create") this.datasets.push(`${node} ${args.at(-2)}`);
     else if (program === "zfs") {
       expect(this.datasets).toContain(poolOf(last));
       this.datasets.push(last);
     } else if (command === "qm delsnapshot") this.config = withoutSnapshots(this.config, args);
     else if (command === "qm disk")
       this.config = this.config.replace(new RegExp(`(?<=${args[1]}: )[^:]+`), args[2] ?? "");
-    else expect(command).toMatch(/^(?:lvs|lvremove|lvcreate|mkdir|rmdir) /);
+    else throw new Error(`${command} is not simulated`);
   }
 }
 
@@ -119,22 +117,10 @@ test.each([
     /permissions.*tank --disable 1 && zpool export tank && zpool import tank fast && .* && pvesm remove tank && pvesm add/,
   ],
   [
-    "ZFS, and an empty default host",
-    root("pve1") + thin("pve2"),
-    disk("local-zfs"),
-    /destroys.*: lvs --noheadings -o thin_count pve\/data \| xargs \| grep -qx 0 && .*lvremove pve\/data /,
-  ],
-  [
     "tank on one of two default hosts",
     thin("pve1,pve2") + zfs("tank", "tank", "pve1"),
     disk("tank"),
     /scsi0 local-lvm/,
-  ],
-  [
-    "disks of both kinds",
-    root("pve1,pve2") + thin("pve1,pve2"),
-    disk("local-lvm") + disk("local-zfs", 1),
-    /scsi0 local-zfs/,
   ],
   [
     "a directory with a snapshot",
@@ -162,20 +148,12 @@ test.each([
   expect(await hosts.advice()).toBeUndefined();
 });
 
-test("the thin pool stays if ZFS would refuse its mount point", async () => {
-  const hosts = new Hosts(root("pve1") + thin("pve2"), disk("local-zfs"));
-  const advice = (await hosts.advice()) ?? "";
-  hosts.occupied.push("/rpool");
-  expect(() => hosts.follow(advice)).toThrow("/rpool is not empty");
-  expect(await hosts.advice()).toBe(advice);
-  expect(advice).toMatch(/rmdir .* && lvremove/);
-});
-
 test("a default host with guests is never to be converted", async () => {
   const hosts = new Hosts(root("pve1") + thin("pve2"), disk("local-zfs"));
+  expect(await hosts.advice()).toContain("ZFS can take its place");
   hosts.homes.set("200", "pve2");
-  expect(await hosts.advice()).toStartWith("back it up");
-  expect(await new Hosts(root("pve2") + thin("pve1"), disk("local-lvm")).advice()).toStartWith("back it up");
+  expect(await hosts.advice()).toStartWith("back up");
+  expect(await new Hosts(root("pve2") + thin("pve1"), disk("local-lvm")).advice()).toStartWith("back up");
 });
 
 test(

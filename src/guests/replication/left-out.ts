@@ -1,0 +1,112 @@
+/**
+ * Tells the owner what a replica lacks, once. A plan lists it, and the guest's record remembers that. A disk that is left
+ * out later, or whose guest is replicated without a plan, causes one alert.
+ */
+
+import { formatGuests } from "../../format.ts";
+import { clock } from "../../host/clock.ts";
+import type { Reader } from "../../host/host.ts";
+import type { Step } from "../../host/step.ts";
+import type { ReplicaFacts } from "../../model/disks/replicas.ts";
+import type { Problem } from "../../model/problem.ts";
+import { measureBindMounts } from "../../model/protection-plan/measure.ts";
+import { leftOutDisks, replicatedDisks } from "../../model/protection-plan/plan.ts";
+import type { ProtectionPlan } from "../../model/protection-plan/types.ts";
+import { formatLeftOut } from "../../model/protection-plan/wording.ts";
+import { REPLICA_CHANGED, type ReplicaRecord } from "../../model/records/replicas.ts";
+import { changeRecords, readRecords, recordOf, unlessDamaged } from "../../model/replicas/remembered.ts";
+import type { ClusterConfig } from "../../pve/nodes.ts";
+
+/** The warnings of a plan. */
+export async function leftOutLines(
+  replicas: readonly Pick<ReplicaFacts, "guest" | "source">[],
+): Promise<string[]> {
+  const lines = [...Map.groupBy(replicas, ({ source }) => source.name).values()].map(async (own) => {
+    const plans = own.map(({ guest }) => guest.plan).filter((plan) => leftOutDisks(plan).length > 0);
+    const source: Reader | undefined = own[0]?.source;
+    const measured = source && (await measureBindMounts(source, plans));
+    return plans.flatMap((plan) => [
+      `!! The replica of ${plan.guest.title} will lack ${formatLeftOut(plan, leftOutDisks(plan), measured)}.`,
+    ]);
+  });
+  const all = (await Promise.all(lines)).flat();
+  return all.length > 0 ? [...all, WITHOUT_DATA] : [];
+}
+
+const WITHOUT_DATA =
+  "That data needs a backup at another site. A failover asks before it starts a guest without it, and the failback gives it back.";
+
+/** The step that keeps the disks of `leftOutLines` from being reported again. */
+export async function toldSteps({ here }: ClusterConfig, plans: readonly ProtectionPlan[]): Promise<Step[]> {
+  const partial = plans.filter((plan) => leftOutDisks(plan).length > 0);
+  const records = partial.length > 0 ? await readRecords(here).catch(unlessDamaged) : undefined;
+  const told = (stored: ReplicaRecord | undefined, plan: ProtectionPlan): ReplicaRecord => {
+    const record = recordOf(stored, plan.guest);
+    const ids = new Set([...(record.lacks ?? []).map(({ id }) => id), ...idsOf([plan])]);
+    return { ...record, lacks: [...ids].map((id) => ({ id })) };
+  };
+  const untold = partial.filter((plan) => {
+    const stored = records?.get(plan.guest.id);
+    return records && !Bun.deepEquals(stored?.lacks, told(stored, plan).lacks);
+  });
+  if (untold.length === 0) return [];
+  const step: Step = {
+    name: "left-out disks",
+    title: `record what is left out of ${formatGuests(untold.map(({ guest }) => guest.id))}, so that only a change causes an alert`,
+    usually: "usually under 1 s",
+    async do() {
+      await changeRecords(here, (stored) => untold.map((plan) => told(stored.get(plan.guest.id), plan)));
+      return "recorded";
+    },
+  };
+  return [step];
+}
+
+function idsOf(plans: readonly ProtectionPlan[]): string[] {
+  return [...new Set(plans.flatMap(leftOutDisks).map(({ volume }) => volume.volid))];
+}
+
+/** The finding outlasts the longest alert delay, and a short outage of the monitor. */
+const REPORTED_MS = 12 * 3_600_000;
+/** The monitor takes a finding that returns sooner for the same one, and would not send it. */
+const PAUSE_MS = 3 * 3_600_000;
+
+/**
+ * Adds the disks that the plans of the guest's jobs have begun to leave out. A disk that the guest no longer names stays
+ * known, because a failover takes it out of the configuration for a while.
+ */
+export function withLeftOut(record: ReplicaRecord, plans: readonly ProtectionPlan[]): ReplicaRecord {
+  const present = idsOf(plans);
+  const sent = plans.flatMap(replicatedDisks).map(({ volume }) => volume.volid);
+  const known = (record.lacks ?? []).filter(({ id }) => present.includes(id) || !sent.includes(id));
+  const isReporting = known.some(({ foundMs }) => isWithin(foundMs, REPORTED_MS + PAUSE_MS));
+  const added = isReporting ? [] : present.filter((id) => !known.some((one) => one.id === id));
+  const lacks = [...known, ...added.map((id) => ({ id, foundMs: clock.now() }))];
+  return { ...record, lacks: lacks.length > 0 ? lacks : undefined };
+}
+
+function isWithin(sinceMs: number | undefined, spanMs: number): boolean {
+  return sinceMs !== undefined && Math.abs(clock.now() - sinceMs) < spanMs;
+}
+
+export function leftOutProblems({ lacks = [] }: ReplicaRecord, plans: readonly ProtectionPlan[]): Problem[] {
+  const recent = lacks.filter(({ foundMs }) => isWithin(foundMs, REPORTED_MS)).map(({ id }) => id);
+  return plans
+    .flatMap((plan): Problem[] => {
+      const { guest, target } = plan;
+      const disks = leftOutDisks(plan).filter(({ volume }) => recent.includes(volume.volid));
+      if (disks.length === 0) return [];
+      return [
+        {
+          id: REPLICA_CHANGED,
+          level: "danger",
+          members: [guest.home],
+          guest: guest.id,
+          what: `the replica of ${guest.title} on ${target} lacks ${formatLeftOut(plan, disks)}`,
+          why: `Its other disks are replicated. If ${guest.home} is lost, so is that data, unless it has a backup at another site. This is reported only once.`,
+          fix: `to see how to protect it: tailmox replicate. To accept it, do nothing, or confirm: tailmox replicate ${guest.id} ${target}`,
+        },
+      ];
+    })
+    .slice(0, 1);
+}

@@ -1,0 +1,43 @@
+/** Tells a protection plan how much room the nodes' pools have, from what their probes have listed. */
+
+import type { Section } from "../../pve/files/section-file.ts";
+import { isThinStorage } from "../../pve/files/thin-storages.ts";
+import { zfsPoolOf } from "../../pve/guests/storage.ts";
+import type { StorageFacts } from "../../storage/probes.ts";
+import { guestOfDisk, isThin, THIN_PREFIX } from "../../storage/volume-names.ts";
+import { THIN_LIMITS } from "../parts/thin.ts";
+import type { Room } from "../protection-plan/types.ts";
+import { roomBefore } from "../storages/space.ts";
+import { thinFactsOf } from "./probed.ts";
+import { dataBytes, roomIn } from "./thin/room.ts";
+
+export function roomOf(
+  storages: readonly Section[],
+  nodes: readonly (StorageFacts & { readonly name: string })[],
+): Room {
+  const factsOf = (node: string) => nodes.find(({ name }) => name === node);
+  const thinOf = (node: string) => {
+    const facts = factsOf(node);
+    return facts && thinFactsOf(storages, facts);
+  };
+  return {
+    freeIn(node, storage, purpose) {
+      if (isThinStorage(storage)) {
+        const pool = thinOf(node)?.pools.get(THIN_PREFIX + storage.id);
+        if (pool?.dataPercent === undefined) return undefined;
+        return roomIn(pool, purpose === "move" ? THIN_LIMITS.alert : THIN_LIMITS.refuse);
+      }
+      const space = factsOf(node)?.space?.get(zfsPoolOf(storage) ?? "");
+      return space && roomBefore(space, purpose === "move" ? "filling" : "low");
+    },
+    toSend(dataset, home, target) {
+      const [source, there] = [thinOf(home), thinOf(target)];
+      if (!isThin(dataset) || !source?.node.volumes.has(dataset) || !there) return undefined;
+      // What the target has from an earlier sync need not be sent again, but only that sync can tell how much it is.
+      const disk = `-${guestOfDisk(dataset)}-disk-`;
+      return [...there.node.volumes.keys()].some((name) => name.includes(disk))
+        ? undefined
+        : dataBytes(source.node, dataset);
+    },
+  };
+}
