@@ -1,5 +1,5 @@
 import { afterAll, beforeAll, expect, test } from "bun:test";
-import { checkOf } from "../../src/model/placement/checks/keys.ts";
+import { isKnownKey } from "../../src/pve/traits/config-keys.ts";
 import { describeLab } from "../lab-only.ts";
 import { type Fixture, startFixture } from "../scenarios/fixture.ts";
 
@@ -21,6 +21,6 @@ describeLab("the table of guest settings", () => {
   test.each(["qm", "pct"] as const)("classifies every key that %s accepts", async (tool) => {
     const keys = (await fixture.sh("pve1", LIST_KEYS[tool])).split("\n").filter(Boolean);
     expect(keys).toContain(tool === "qm" ? "hookscript" : "lxc.mount.entry");
-    expect(keys.filter((key) => checkOf(tool, key) === undefined)).toEqual([]);
+    expect(keys.filter((key) => !isKnownKey(tool, key))).toEqual([]);
   });
 });

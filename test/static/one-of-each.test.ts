@@ -26,6 +26,19 @@ const STORAGE_TYPES = listOfWords(
 const FILE_CONTENT = listOfWords("images|iso|vztmpl|backup|snippets|import");
 const CONTENT_TYPES = new RegExp(`"images"|\\b(?:rootdir|vm-vol|vm-state|ct-vol)\\b|${FILE_CONTENT.source}`);
 
+/** The families of keys that Proxmox extends. A single key, such as "hookscript", may be named anywhere. */
+const CONFIG_KEYS = listOfWords(
+  "ide|sata|scsi|virtio|efidisk|tpmstate|rootfs|mp|hostpci|usb|dev|serial|parallel|virtiofs|vmstate|runningcpu|runningmachine|vmgenid|bootdisk",
+);
+
+test.each([
+  ["/^(?:hostpci|usb)\\d/", true],
+  ['["vmstate", "runningcpu"]', true],
+  ['settings.get("vmgenid")', false],
+])("whether %s lists keys of a guest is recognized", (code, expected) => {
+  expect(CONFIG_KEYS.test(code)).toBe(expected);
+});
+
 test.each([
   ['["nfs", "cifs"].includes(type)', true],
   ['"btrfs dir".split(" ")', true],
@@ -50,6 +63,7 @@ const RULES: readonly Rule[] = [
       "model/storages/servers.ts": "It reads the file systems of /etc/fstab, which have similar names.",
     },
   },
+  { what: "lists of the keys of a guest's configuration", pattern: CONFIG_KEYS, home: ["pve/traits/"] },
   { what: "content types", pattern: CONTENT_TYPES, home: ["pve/traits/"] },
   {
     what: "commands for Proxmox's programs, ZFS and corosync",

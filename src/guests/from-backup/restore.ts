@@ -23,6 +23,7 @@ import { listOwned, spareRestoreCommand } from "../../pve/guests/backup-restore.
 import {
   allVolumesOf,
   type GuestVolume,
+  hibernationKeys,
   isCloudInit,
   isSet,
   parseGuestConfig,
@@ -244,9 +245,7 @@ export function withRestoredDisks(
       .filter((option) => !/^(?:format|size)=/.test(option));
     changes.set(key, [...options, ...(size ? [`size=${size}`] : [])].join(","));
   }
-  if (config.settings.has("vmstate"))
-    for (const key of ["vmstate", "lock", "runningcpu", "runningmachine", "running-nets-host-mtu"])
-      changes.set(key, undefined);
+  if (config.settings.has("vmstate")) for (const key of hibernationKeys(config)) changes.set(key, undefined);
   return withSettings(withoutSnapshots(text, snapshotNames(config)), changes);
 }
 

@@ -3,6 +3,7 @@ import type { Reader } from "../../host/host.ts";
 import { sendingMs } from "../../model/records/initial-syncs.ts";
 import { formatRate } from "../../model/uplinks.ts";
 import type { GuestSetup } from "../../pve/guests/guest.ts";
+import { keyIs } from "../../pve/traits/config-keys.ts";
 
 /** Whether a disk on ZFS is a clone of a template. Proxmox cannot migrate such a guest itself. */
 export function isLinkedClone({ disks }: GuestSetup): boolean {
@@ -36,9 +37,7 @@ export function whyNotLive(
   const { tool, settings, memoryBytes } = guest;
   if (tool === "pct") return "containers cannot migrate live";
   if (isLinkedClone(guest)) return "Proxmox cannot migrate a linked clone live";
-  if (
-    [...settings].some(([key, value]) => /^(?:hostpci|usb|virtiofs)\d/.test(key) && !value.includes("spice"))
-  )
+  if ([...settings].some(([key, value]) => keyIs(key, "noLiveMigration") && !value.includes("spice")))
     return "it uses a local device of its node";
   if (/\b(?:host|max)\b/.test(settings.get("cpu") ?? "") && from.cpuModel !== to.cpuModel)
     return "the nodes have different CPUs";

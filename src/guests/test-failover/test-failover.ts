@@ -28,6 +28,7 @@ import { configPath, type GuestSetup, readSetup } from "../../pve/guests/guest.t
 import { stopInstance } from "../../pve/guests/instance.ts";
 import { datasetIn, datasetsIn } from "../../pve/guests/storage.ts";
 import { addressOf, type PveNode, readClusterConfig } from "../../pve/nodes.ts";
+import { isKnownKey } from "../../pve/traits/config-keys.ts";
 import { TEST_INFIX } from "../../storage/volume-names.ts";
 import type { FailoverOptions } from "../failover/failover.ts";
 import {
@@ -218,8 +219,7 @@ export function testGuest(
         onProgress("waiting for it to boot");
         const sign = await waitForBoot(cluster, expected, host, clone, options);
         assertChecked(unknowns);
-        result.words =
-          untried.length === 0 ? sign : `${sign} (checked, but not tried: ${untried.join(", ")})`;
+        result.words = sign + formatUntried(guest, untried);
         Object.assign(result, { ok: true, startMs: clock.now() - beganMs });
       };
       const adjusted = { ...guest, settings: adjustedSettings(planned) };
@@ -233,6 +233,13 @@ export function testGuest(
       return `${result.words} after ${timeSpan(result.startMs)}`;
     },
   };
+}
+
+function formatUntried({ tool }: GuestSetup, untried: readonly string[]): string {
+  const groups = Map.groupBy(untried, (key) =>
+    isKnownKey(tool, key) ? "checked, but not tried" : "unknown to tailmox, and not tried",
+  );
+  return [...groups].map(([label, keys]) => ` (${label}: ${keys.join(", ")})`).join("");
 }
 
 /** A script that is right for the guest may fail for a clone, so the user has to judge. */

@@ -5,6 +5,7 @@
 
 import { messageOf } from "../../errors.ts";
 import type { GuestSetup } from "../../pve/guests/guest.ts";
+import { kindOfLock, type LockKind } from "../../pve/traits/locks.ts";
 import { dueStart, type Failover, spaceAdvice } from "../records/failovers.ts";
 import { type DataSwitch, undoCommand } from "../records/switches.ts";
 
@@ -16,7 +17,6 @@ export type Activity =
   | { readonly kind: ListedKind };
 
 type SwitchKind = "preparing restore" | "preparing undo" | "exchanging" | "restarting" | "finishing";
-type LockKind = "hibernated" | "rewriting" | "snapshotting" | "locked" | "incomplete";
 /** The activities of which nothing is known but the guests that they concern. */
 export type ListedKind = "comparing" | "migrating" | "syncing" | "upgrading" | "moving in HA" | "in a task";
 
@@ -54,7 +54,8 @@ export function activitiesOf(facts: ActivityFacts, { id, settings }: Subject): A
     ),
     ...failovers.filter(({ guest }) => guest === id).flatMap(activitiesOfFailover),
     ...listed.filter(({ guests }) => guests.includes(id)).map(({ kind }) => ({ kind })),
-    ...(lock === undefined || isOurLock ? [] : [{ kind: kindOfLock(lock), lock }]),
+    // Nearly everything waits for a lock of a newer Proxmox, but it must not cost the guest its failover.
+    ...(lock === undefined || isOurLock ? [] : [{ kind: kindOfLock(lock) ?? "rewriting", lock }]),
   ];
 }
 
@@ -68,16 +69,6 @@ function kindOfSwitch(change: DataSwitch): SwitchKind {
 function activitiesOfFailover(failover: Failover): Activity[] {
   const ofData: Activity = { kind: failover.stage === "away" ? "awaiting node" : "saving", failover };
   return dueStart(failover) ? [{ kind: "failing over", failover }, ofData] : [ofData];
-}
-
-/** Except for "incomplete", the task that holds a lock leaves whole disks if it dies. HA breaks the same locks. */
-function kindOfLock(lock: string): LockKind {
-  if (lock === "suspended") return "hibernated";
-  if (lock === "migrate" || lock === "rollback") return "rewriting";
-  if (lock === "snapshot") return "snapshotting";
-  return ["backup", "mounted", "clone", "snapshot-delete", "suspending"].includes(lock)
-    ? "locked"
-    : "incomplete";
 }
 
 /** `why` completes a sentence about the guest, such as "It waits, because ...". `fix` ends the activity. */

@@ -9,6 +9,7 @@ import { unix } from "../../host/unix-text.ts";
 import { networkOf } from "../../ip.ts";
 import { type GuestConfig, isSet, networkCardsOf } from "../../pve/guests/config.ts";
 import { type GuestSetup, isMeantToRun } from "../../pve/guests/guest.ts";
+import { keyIs } from "../../pve/traits/config-keys.ts";
 import type { RecordedNeed } from "../records/no-quorum.ts";
 import type { Settings } from "../settings/settings.ts";
 import { isSameSite, siteOf } from "../sites/sites.ts";
@@ -136,7 +137,7 @@ const DNS_SERVER = /\bdns|pi-?hole|adguard|unbound|technitium/i;
 
 /** The MAC address of a passed-through card is in no configuration, so only the guest's name can tell. */
 export function looksLikeRouter({ name, settings }: Pick<GuestConfig, "name" | "settings">): boolean {
-  return ROUTER.test(name ?? "") && [...settings.keys()].some((key) => /^(?:hostpci|usb)\d/.test(key));
+  return ROUTER.test(name ?? "") && [...settings.keys()].some((key) => keyIs(key, "onBus"));
 }
 
 /** The other devices of a home may need such a guest even if its node does not. */

@@ -1,8 +1,7 @@
 /** Compares the records of ../records/adjustments.ts with the guests as they are now: what can be restored, and where. */
 
 import { listed } from "../../format.ts";
-import { unix } from "../../host/unix-text.ts";
-import { isPendingSection, volumesOf } from "../../pve/guests/config.ts";
+import { isHibernationKey, isPendingSection, volumesOf } from "../../pve/guests/config.ts";
 import { type GuestSetup, readSetups } from "../../pve/guests/guest.ts";
 import type { ClusterConfig } from "../../pve/nodes.ts";
 import { type AdjustmentRecord, isRecordOf, type SettingChange } from "../records/adjustments.ts";
@@ -111,7 +110,7 @@ function withPendingApplied(record: AdjustmentRecord): AdjustmentRecord {
 
 /** The memory of a VM that was hibernated no longer matches its disks once it has run elsewhere. */
 function isHibernation(change: SettingChange): boolean {
-  return isCurrent(change) && unix(/^(?:vmstate|lock|running.*)$/).test(change.key);
+  return isCurrent(change) && isHibernationKey(change.key);
 }
 
 /**

@@ -11,6 +11,7 @@ import { parseSections } from "../../pve/files/section-file.ts";
 import { configFolders, setupOf } from "../../pve/guests/guest.ts";
 import { parseGuestProcesses } from "../../pve/guests/processes.ts";
 import { requestedState } from "../../pve/ha/resources.ts";
+import { keyPattern } from "../../pve/traits/config-keys.ts";
 import { ownLoginServer } from "../../tailnet/cli/login.ts";
 import { NEEDED_STATE, type RecordedNeed, START_UNIT } from "../records/no-quorum.ts";
 import type { Settings } from "../settings/settings.ts";
@@ -22,8 +23,7 @@ export interface ProbedNeeds extends BootNeeds, Omit<KnownGuests, "settings"> {
   readonly hasStartUnit: boolean | undefined;
 }
 
-const GUEST_LINES =
-  "^((net|hostpci|usb|ide|sata|scsi|virtio|efidisk|tpmstate|mp)[0-9]+:|(name|hostname|onboot|tags|template|rootfs):|\\[)";
+const GUEST_LINES = `^((${keyPattern("onBus", "drive", "firmware", "mount")}|net[0-9]+|name|hostname|onboot|tags|template):|\\[)`;
 
 /** What a node is asked for this, beyond its routes, neighbours and preferences. */
 export function bootNeedsProbes(node: string) {

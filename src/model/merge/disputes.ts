@@ -6,6 +6,7 @@ import { type PveFiles, readPveFile } from "../../pve/files/pve-files.ts";
 import { configPath, findSetup, type GuestSetup, setupOf } from "../../pve/guests/guest.ts";
 import { listRunning } from "../../pve/membership.ts";
 import type { ClusterConfig } from "../../pve/nodes.ts";
+import { keyPattern } from "../../pve/traits/config-keys.ts";
 import { withoutThin } from "../../storage/volume-names.ts";
 import type { Cluster } from "../cluster.ts";
 import { driver } from "../disks/disks.ts";
@@ -163,7 +164,7 @@ export function resolveDispute({ base, lost, current, lostWins }: Dispute) {
 }
 
 /** These name the hardware of one node. */
-const NODE_BOUND = unix(/^(?:hostpci|usb|dev|serial|parallel|virtiofs)\d+:.*\n/gm);
+const NODE_BOUND = unix(new RegExp(`^(?:${keyPattern("nodeBound")}):.*\\n`, "gm"));
 
 /** The winner's configuration with the other side's changes, and whether some of them do not fit. */
 function mergeConfigs(base: Instance, winner: Instance, other: Instance | undefined) {

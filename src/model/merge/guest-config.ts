@@ -1,5 +1,6 @@
 import { unix } from "../../host/unix-text.ts";
 import { parseGuestConfig, volumeRole, volumesOf } from "../../pve/guests/config.ts";
+import { keyIs } from "../../pve/traits/config-keys.ts";
 import { blocksOf, linesOf, mergeBlocks, mergeSettings, settingKey } from "./lines.ts";
 import { existsInAll, keepCurrent, mapVersions, type TextMerge } from "./three-way.ts";
 
@@ -53,9 +54,7 @@ export function withoutTaskLock(lost: string, base: string | undefined): string 
 
 /** Only the settings that do not describe the data on one node: no disks, snapshots, saved memory or lock. */
 export function withoutData(text: string): string {
-  const isOfData = (key: string) =>
-    volumeRole(key) !== undefined ||
-    unix(/^(?:parent|lock|template|boot|bootdisk|vmgenid|running.*)$/).test(key);
+  const isOfData = (key: string) => volumeRole(key) !== undefined || keyIs(key, "ofData");
   return linesOf(blocksOf(text).get("") ?? "")
     .filter((line) => !isOfData(settingKey(line)))
     .join("");

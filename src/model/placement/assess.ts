@@ -15,7 +15,7 @@ import { type Assessment, type AssessOptions, dataTimeOf, isRisky, withoutData }
 import { Context } from "./checks/context.ts";
 import { checkCpuCount, checkDefaultArch, checkKvm, checkMachine, checkMemory } from "./checks/cpu.ts";
 import { checkBootDevice } from "./checks/devices.ts";
-import { checkOf } from "./checks/keys.ts";
+import { checkKey } from "./checks/keys.ts";
 import { checkSpace } from "./checks/space.ts";
 import { checkAvoided, checkHa, checkProperties } from "./checks/state.ts";
 import { replicaNodes } from "./checks/unreplicated.ts";
@@ -38,11 +38,7 @@ export function assessGuest(
   if (source.kind === "none") return { ...withoutData(node.name, obstacles, [...context.unknowns]), plan };
   if (guest.tool === "qm")
     for (const check of [checkDefaultArch, checkCpuCount, checkMachine]) check(context);
-  for (const [key, value] of context.settings) {
-    const check = checkOf(guest.tool, key);
-    if (check) check(context, key, value);
-    else context.unknowns.add(`tailmox does not know the setting ${key}, and cannot check it`);
-  }
+  for (const [key, value] of context.settings) checkKey(context, key, value);
   if (guest.tool === "qm") for (const check of [checkKvm, checkBootDevice]) check(context);
   checkMemory(context);
   checkSpace(context, source);

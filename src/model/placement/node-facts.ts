@@ -6,6 +6,7 @@ import { READ_GUEST_FILES, READ_HARDWARE, READ_MEMORY_USE } from "../../host/pro
 import { unix } from "../../host/unix-text.ts";
 import type { GuestSetup } from "../../pve/guests/guest.ts";
 import { isAvailableOn, listVolumes } from "../../pve/guests/storage.ts";
+import { keyIs } from "../../pve/traits/config-keys.ts";
 import { parseStorageFacts, STORAGE_PROBES, type StorageFacts } from "../../storage/probes.ts";
 import { LIST_THIN } from "../../storage/thin/list.ts";
 import { NETWORK_UNIT } from "../records/network-status.ts";
@@ -119,7 +120,7 @@ export async function readNodeFacts(
   // A guest may be given with settings that are not in /etc/pve, such as those that a failback restores.
   const lines = guests.flatMap(({ settings }) =>
     [...settings].flatMap(([key, value]) =>
-      NAMES_FILES.test(key) && value.includes("/") ? `${key}: ${value}` : [],
+      keyIs(key, "namesFile") && value.includes("/") ? `${key}: ${value}` : [],
     ),
   );
   const nodeFiles = { ...NODE_PROBES.nodeFiles, argv: [...READ_GUEST_FILES, ...new Set(lines)] } as const;
@@ -137,9 +138,6 @@ export async function readMemoryUse(host: Reader): Promise<Pick<NodeFacts, "memo
   const gathered = await gather(host, { nodeMemoryUse: NODE_PROBES.nodeMemoryUse }, 20_000);
   return parseNodeFacts(host.name, gathered?.answers ?? new Map());
 }
-
-/** Free text such as `args` is left out, because it may hold a secret. */
-const NAMES_FILES = /^(?:(?:ide|sata|scsi|virtio|mp|dev|serial|parallel)\d+|hookscript|cicustom)$/;
 
 function parseHardware(text: string): Hardware | undefined {
   const lines = text.split("\n").map((line) => line.split(" "));

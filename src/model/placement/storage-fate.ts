@@ -1,5 +1,6 @@
 /** Decides what becomes of a storage if a node or a site fails: it is lost with whatever serves it. It is pure. */
 
+import { keyIs } from "../../pve/traits/config-keys.ts";
 import type { ClusterFacts } from "../guests/cluster-facts.ts";
 import { reachOf } from "../guests/reach.ts";
 import { isSameSite } from "../sites/sites.ts";
@@ -73,7 +74,7 @@ function fateOfGuest(
   const start = outage.restarted?.get(id);
   // A server's own backup is older than what it stores, and often leaves that data out.
   if (!start || start.source.kind === "backup") return { kind: "lost", why: served };
-  const missing = start.adjustments.find((one) => isRisky(one) || /^(?:hostpci|usb|dev)\d/.test(one.key));
+  const missing = start.adjustments.find((one) => isRisky(one) || keyIs(one.key, "passthrough"));
   if (missing) return { kind: "lost", why: `${served}, which starts ${missing.summary}` };
   const isReached = isReachedByNodes(cluster, node, start, isOnTailnet === true);
   if (isReached === false)

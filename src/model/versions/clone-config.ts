@@ -5,6 +5,7 @@ import { isCloudInit, isImage, type Settings, volumesOf } from "../../pve/guests
 import { withSettings } from "../../pve/guests/edit-config.ts";
 import { withNewGeneration } from "../../pve/guests/generation.ts";
 import type { GuestSetup } from "../../pve/guests/guest.ts";
+import { keyIs, volumeRole } from "../../pve/traits/config-keys.ts";
 import { guestOfDisk, isCloudInitName, TEST_INFIX } from "../../storage/volume-names.ts";
 
 const TAG = "tailmox-rehearsal";
@@ -31,29 +32,10 @@ export function ownDisks(settings: Settings) {
   );
 }
 
-function keys(...lists: readonly string[]): RegExp {
-  return new RegExp(`^(?:${lists.join(" ").replaceAll(" ", "|")})\\d*$`);
-}
-
-/** These affect nothing but the clone. A key that is not listed might reach outside it. */
-const HARMLESS = keys(
-  "acpi affinity agent allow-ksm amd-sev arch audio autostart balloon bios bootdisk cores cpu cpulimit cpuunits freeze",
-  "hotplug hugepages intel-tdx keyboard kvm localtime machine memory meta migrate_downtime migrate_speed numa ostype",
-  "reboot rng scsihw shares smbios smp sockets spice_enhancements startdate tablet tdf vcpus vga vmgenid watchdog",
-  "cicustom cipassword citype ciupgrade ciuser nameserver searchdomain sshkeys",
-  "cmode console debug entrypoint env features hostname swap timezone tty unprivileged",
-  "lxc\\.(?:idmap|arch|(?:apparmor|cap|init|signal|prlimit)\\..+|environment.*|cgroup2?\\.(?!devices).+)",
-);
-
-/** The network, and what has no part in whether the guest starts. */
-const IRRELEVANT = keys(
-  "net ipconfig lxc\\.net\\..+",
-  "description keephugepages lock name onboot parent protection startup tags unused vmstatestorage",
-);
-
 /**
  * Returns the text for a clone whose VMID is `id`, and the keys that it cannot have because they reach outside it, such as
- * devices, host directories and raw arguments. `volumes` has the clone's volume for each of `ownDisks`, by key. The
+ * devices, host directories and raw arguments, or because tailmox does not know whether they do.
+ * `volumes` has the clone's volume for each of `ownDisks`, by key. The
  * hookscript may reach outside as well, but only running it shows whether it lets the guest start.
  */
 export function cloneConfig(
@@ -73,10 +55,10 @@ export function cloneConfig(
     // With this option, QEMU discards what the clone writes to the image.
     else if (volume && isImage(volume) && !volume.isCdrom)
       settings.set(key, `${value.replace(/,snapshot=\w+/, "")},snapshot=1`);
-    else if (HARMLESS.test(key) || key === "boot" || (volume && isImage(volume)) || isVirtual(key, value))
+    else if (keyIs(key, "contained") || (volume && isImage(volume)) || isVirtual(key, value))
       settings.set(key, value);
     else if (key === "hookscript" && !skipHookscripts) settings.set(key, value);
-    else if (!IRRELEVANT.test(key)) untried.push(key);
+    else if (!keyIs(key, "incidental")) untried.push(key);
   }
   const order = /order=([^,]+)/.exec(settings.get("boot") ?? "")?.[1];
   const bootable = order?.split(";").filter((slot) => settings.has(slot));
@@ -88,7 +70,6 @@ export function cloneConfig(
 
 /** An empty drive, a serial socket, or a USB port for SPICE. */
 function isVirtual(key: string, value: string): boolean {
-  return /^(?:(?:ide|sata|scsi)\d+ (?:file=)?none,|serial\d+ socket$|usb\d+ (?:host=)?spice\b)/.test(
-    `${key} ${value}`,
-  );
+  if (volumeRole(key) === "drive") return /^(?:file=)?none,/.test(value);
+  return /^(?:serial\d+ socket$|usb\d+ (?:host=)?spice\b)/.test(`${key} ${value}`);
 }

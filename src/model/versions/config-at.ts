@@ -3,6 +3,7 @@
 import {
   allVolumesOf,
   type GuestVolume,
+  hibernationKeys,
   networkCardsOf,
   parseGuestConfig,
   type Settings,
@@ -11,14 +12,12 @@ import {
 import { withOnlySettings, withSettings } from "../../pve/guests/edit-config.ts";
 import { withChanges } from "../records/adjustments.ts";
 
-/** A restore starts the guest from its disks, so it has no use for saved memory. */
-const MEMORY_KEYS = ["vmstate", "runningcpu", "runningmachine", "running-nets-host-mtu"];
-
 /** The settings at a snapshot, or the current ones, without what describes a moment and not the guest. */
 export function settingsAt(text: string, snapshot: string | undefined): Map<string, string> {
   const config = parseGuestConfig(text);
   const settings = new Map(snapshot === undefined ? config.settings : config.sections.get(snapshot));
-  for (const key of [...MEMORY_KEYS, "lock", "snaptime", "snapstate"]) settings.delete(key);
+  // A restore starts the guest from its disks, so it has no use for saved memory.
+  for (const key of [...hibernationKeys({ settings }), "snaptime", "snapstate"]) settings.delete(key);
   return snapshot === undefined ? settings : settings.set("parent", snapshot);
 }
 

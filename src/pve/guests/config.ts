@@ -1,10 +1,10 @@
 /**
  * The format of a guest's configuration file: lines of "key: value", followed by a section in brackets for each
- * snapshot and for pending changes. This is the only parser of it, and the only list of the keys that name volumes
- * (qemu-server, `PVE/QemuServer/Drive.pm`; pve-container, `PVE/LXC/Config.pm`).
+ * snapshot and for pending changes. This is the only parser of it. ../traits/config-keys.ts says what the keys mean.
  */
 
 import { unix } from "../../host/unix-text.ts";
+import { keyIs, type VolumeRole, volumeRole } from "../traits/config-keys.ts";
 import { fileContentOf } from "../traits/content-types.ts";
 
 /** LXC's own keys, which begin with "lxc.", may be repeated. Their values are joined by newlines. */
@@ -110,6 +110,15 @@ export function startupOf({ settings }: Pick<GuestConfig, "settings">) {
   };
 }
 
+/** The keys that a hibernated VM loses together with its saved memory. */
+export function hibernationKeys({ settings }: Pick<GuestConfig, "settings">): string[] {
+  return [...settings.keys()].filter(isHibernationKey);
+}
+
+export function isHibernationKey(key: string): boolean {
+  return key === "lock" || keyIs(key, "savedMemory");
+}
+
 export function memoryBytesOf({ settings }: Pick<GuestConfig, "settings">): number {
   return Number(/\d+/.exec(settings.get("memory") ?? "")?.[0] ?? 512) * 2 ** 20;
 }
@@ -130,28 +139,7 @@ export function macsOf(id: string, config: Pick<GuestConfig, "name" | "settings"
   return networkCardsOf(config).flatMap(({ mac }) => (mac ? [[mac, guestTitle(id, config)]] : []));
 }
 
-/**
- * What the volume under a key is for. A "drive" is on one of a VM's buses, "firmware" holds its EFI variables or its
- * TPM state, a "mount" belongs to a container, and "memory" is the saved state of a snapshot or a hibernated VM.
- */
-const VOLUME_KEYS = [
-  // Proxmox reads "cdrom" as an alias of "ide2".
-  ["drive", /^(?:(?:ide|sata|scsi|virtio)\d+|cdrom)$/],
-  ["firmware", /^(?:efidisk|tpmstate)\d+$/],
-  ["mount", /^(?:rootfs|mp\d+)$/],
-  ["unused", /^unused\d+$/],
-  ["memory", /^vmstate$/],
-] as const;
-
-type VolumeRole = (typeof VOLUME_KEYS)[number][0];
-
-/** Most keys name no volume, and one test tells that. */
-const VOLUME_KEY = new RegExp(VOLUME_KEYS.map(([, { source }]) => source).join("|"));
-
-/** Returns undefined for a key that names no volume. */
-export function volumeRole(key: string): VolumeRole | undefined {
-  return VOLUME_KEY.test(key) ? VOLUME_KEYS.find(([, pattern]) => pattern.test(key))?.[0] : undefined;
-}
+export { volumeRole };
 
 /** A setting that names a volume, such as `scsi0: local-zfs:vm-101-disk-0,size=32G`. */
 export interface GuestVolume {

@@ -2,6 +2,7 @@
 
 import { isOn } from "../../../pve/files/section-file.ts";
 import { propertiesOf, type Settings, systemDiskOf } from "../../../pve/guests/config.ts";
+import { keyIs } from "../../../pve/traits/config-keys.ts";
 import type { Hardware } from "../node-facts.ts";
 import type { Check, Context } from "./context.ts";
 import { whyPathIsLost } from "./storages.ts";
@@ -151,7 +152,7 @@ function checkMapping(
 /** A VM may have its system on a USB stick or a PCI disk controller. Call this after the checks of its devices. */
 export function checkBootDevice(context: Context): void {
   const order = propertiesOf(context.settings.get("boot")).get("order")?.split(";") ?? [];
-  const key = order.find((one) => /^(?:usb|hostpci)\d/.test(one) && context.adjustments.has(one));
+  const key = order.find((one) => keyIs(one, "onBus") && context.adjustments.has(one));
   const omitted = context.adjustments.get(key ?? "");
   if (key === undefined || !omitted) return;
   const disk = order.indexOf(systemDiskOf(context)?.slot ?? "");

@@ -2,21 +2,38 @@
 
 import { unix } from "../../../host/unix-text.ts";
 import { isSet, propertiesOf, withProperty } from "../../../pve/guests/config.ts";
+import { isShared } from "../../../pve/guests/storage.ts";
 import { HA_MEMORY } from "../../../pve/ha/memory.ts";
 import { isRecoveredByHa, nodeAffinityOf, partnersOf, preferredNodes } from "../../../pve/ha/rules.ts";
+import { keyIs, PROPERTIES_OF_9 } from "../../../pve/traits/config-keys.ts";
+import { kindOfLock } from "../../../pve/traits/locks.ts";
 import { isThin } from "../../../storage/volume-names.ts";
 import { activitiesOf } from "../../activity/activity.ts";
 import { hindranceTo } from "../../activity/rules.ts";
 import type { Adjustment, Source } from "../assessment.ts";
 import type { Check, Context } from "./context.ts";
 
-export const checkLock: Check = (context, key) => {
+export const checkLock: Check = (context, key, lock) => {
   const guest = { ...context.guest, settings: context.settings };
   const found = hindranceTo(context.isPlanned ? "migrate" : "failover", guest, activitiesOf({}, guest));
-  if (!found) return;
+  if (!found) return kindOfLock(lock) ? undefined : checkUnknownLock(context, key, lock);
   const obstacle = { key, why: found.why, fix: found.fix };
   if (context.isPlanned) context.blockMigration(obstacle);
   else context.block(obstacle);
+};
+
+/** A replica or a backup is from one moment, whatever the task has done since. A shared disk is as the task has left it. */
+const checkUnknownLock: Check = (context, key, lock) => {
+  const { id, tool, home, disks } = context.guest;
+  const shared = disks.find(({ storage }) => storage && isShared(storage));
+  const why = `tailmox does not know its lock (${lock})`;
+  if (!shared) context.remarks.add(`${why}, which a failover removes`);
+  else
+    context.block({
+      key,
+      why: `${why}, whose task may be changing ${shared.volid}`,
+      fix: `wait for the task that holds the lock. If there is none, on ${home}: ${tool} unlock ${id}`,
+    });
 };
 
 export const checkTemplate: Check = (context, key) => {
@@ -47,30 +64,12 @@ export function needsRelease(major: number): Check {
   };
 }
 
-/** The parts of values that Proxmox VE 8 does not know. It drops such a setting from a VM, and starts no such container. */
-const PROPERTIES_OF_9 = [
-  "aw-bits",
-  "freeze-fs",
-  "guest-fsfreeze",
-  "guest-phys-bits",
-  "host-managed",
-  "host-tunnel",
-  "idmap",
-  "keepattrs",
-  "level",
-];
-
 export function checkProperties(context: Context): void {
   const { name, release = 9 } = context.node;
   for (const [key, own] of release < 9 ? context.settings : []) {
     const value = context.adjustments.has(key) ? context.adjustments.get(key)?.value : own;
     const newer = PROPERTIES_OF_9.filter((property) => propertiesOf(value).has(property));
-    if (
-      value === undefined ||
-      newer.length === 0 ||
-      !/^(?:agent|cpu|machine|rootfs|(?:net|mp)\d+)$/.test(key)
-    )
-      continue;
+    if (value === undefined || newer.length === 0 || !keyIs(key, "newerProperties")) continue;
     const why = `${newer.join(", ")} in ${key} needs Proxmox VE 9, but ${name} runs ${release}`;
     const older = newer.reduce((rest, property) => withProperty(rest, property, undefined), value);
     const fix = `upgrade ${name}, or ${context.set(`--${key}`, older)}`;

@@ -5,6 +5,7 @@ import { backedUpDisks } from "../../../pve/guests/backups.ts";
 import {
   disksOf,
   type GuestVolume,
+  hibernationKeys,
   isCloudInit,
   isImage,
   isReplicated,
@@ -174,16 +175,15 @@ function reportMissing(context: Context, disk: GuestVolume, missing: Missing, is
 
 function discardMemory(context: Context, why: string): void {
   const fix = `resume it, on ${context.guest.home}: qm start ${context.guest.id}`;
-  for (const key of ["vmstate", "runningcpu", "runningmachine", "running-nets-host-mtu", "lock"])
-    if (context.settings.has(key))
-      context.adjust({
-        kind: "state",
-        key,
-        value: undefined,
-        summary: "without its hibernated memory",
-        why,
-        fix,
-      });
+  for (const key of hibernationKeys(context))
+    context.adjust({
+      kind: "state",
+      key,
+      value: undefined,
+      summary: "without its hibernated memory",
+      why,
+      fix,
+    });
 }
 
 function locate(context: Context, volume: GuestVolume): Presence {

@@ -157,9 +157,9 @@ test("a clone with a cloud-init drive starts without a wait, and leaves no volum
 
 test("a clone that boots does not pass if a setting that it lacks could not be checked", () =>
   simulate({}, async (sim) => {
-    await sim.addGuest("100", { replicas: ["pve2"], config: "newthing0: 1\n" });
+    await sim.addGuest("100", { replicas: ["pve2"], config: "args: -cpu Skylake-Client\n" });
     expect((await sim.run("pve2", rehearse()))?.guests).toMatchObject([
-      { ok: false, words: expect.stringContaining("newthing0") },
+      { ok: false, words: expect.stringContaining("its args") },
     ]);
     expectOnlyTheGuest(sim);
   }));

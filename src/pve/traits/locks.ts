@@ -1,0 +1,19 @@
+/** What the `lock` in a guest's configuration says about its disks (docs/facts/proxmox.md#locks). */
+
+/** Except for "incomplete", the task that holds a lock leaves whole disks if it dies. */
+export type LockKind = "hibernated" | "rewriting" | "snapshotting" | "locked" | "incomplete";
+
+const LOCKS: Readonly<Record<LockKind, readonly string[]>> = {
+  hibernated: ["suspended"],
+  rewriting: ["migrate", "rollback"],
+  snapshotting: ["snapshot"],
+  locked: ["backup", "mounted", "clone", "snapshot-delete", "suspending", "fstrim"],
+  incomplete: ["create", "destroyed", "disk", "import"],
+};
+
+const KINDS: readonly LockKind[] = ["hibernated", "rewriting", "snapshotting", "locked", "incomplete"];
+
+/** Returns undefined for a lock that tailmox does not know. */
+export function kindOfLock(lock: string): LockKind | undefined {
+  return KINDS.find((kind) => LOCKS[kind].includes(lock));
+}
