@@ -38,4 +38,6 @@ export interface Parting {
   readonly homes: ReadonlyMap<string, string>;
   /** The guests that HA must stop managing. */
   readonly outOfHa: ReadonlySet<string>;
+  /** The nodes that remain in the cluster. */
+  readonly remaining?: readonly string[];
 }

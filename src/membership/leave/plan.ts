@@ -127,7 +127,8 @@ async function planForgetting(
   { staying, reached, hasLeft }: { staying: ClusterNode[]; reached: RemainingNode[]; hasLeft: boolean },
 ): Promise<{ before: Step[]; after: Step[]; warnings: readonly string[] }> {
   const gone = new Set(guests);
-  const parting: Parting = { node, gone, homes: new Map(), outOfHa: gone };
+  const remaining = staying.map(({ name }) => name);
+  const parting: Parting = { node, gone, homes: new Map(), outOfHa: gone, remaining };
   const [ha, replicated, jobs, rights, haNote, knownBy, ownKey, network] = await Promise.all([
     namedEntries(contact.host, HA_FILES, parting),
     replicationJobs(contact.host, parting),

@@ -8,6 +8,7 @@ import {
   type SectionEdit,
   setting,
 } from "../../pve/files/section-file.ts";
+import { avoidsNodes } from "../../pve/ha/rules.ts";
 import { guestOfJob } from "../../pve/replication/jobs.ts";
 import type { Parting } from "../shared-steps.ts";
 
@@ -52,7 +53,7 @@ function haResource({ type, id }: Section, { outOfHa }: Parting): SectionEdit {
 }
 
 /** A node in a rule may be followed by a priority, as in "pve1:2". */
-function haRule(section: Section, { node, outOfHa }: Parting): SectionEdit {
+function haRule(section: Section, { node, outOfHa, remaining }: Parting): SectionEdit {
   const resources = listOf(setting(section, "resources"));
   const staying = resources.filter((sid) => !outOfHa.has(sid.replace(/^\w+:/, "")));
   // An affinity rule between guests needs at least two of them.
@@ -60,6 +61,8 @@ function haRule(section: Section, { node, outOfHa }: Parting): SectionEdit {
   const nodes = listOf(setting(section, "nodes"));
   const others = withoutName(nodes, node);
   if (nodes.length > 0 && others.length === 0) return undefined;
+  // Like a rule that has lost its last node, one that avoids all remaining nodes is invalid.
+  if (avoidsNodes(section) && remaining?.every((name) => others.includes(name))) return undefined;
   return { ...changed("resources", resources, staying), ...changed("nodes", nodes, others) };
 }
 

@@ -161,7 +161,7 @@ async function readFacts(
     return typeof host === "object" ? [{ node: one, host }] : [];
   });
   const guests = await strandedGuests(here, node, hosts);
-  const parting = await partingOf(cluster, node, guests);
+  const parting = { ...(await partingOf(cluster, node, guests)), remaining: staying.map(({ name }) => name) };
   const [ha, jobs, rights, knownBy, device, rootKeys, keys, diskless] = await Promise.all([
     namedEntries(here, HA_FILES, parting),
     namedEntries(here, JOB_FILES, parting),

@@ -8,6 +8,7 @@ import {
   type Section,
   setting,
 } from "../../pve/files/section-file.ts";
+import { avoidsNodes } from "../../pve/ha/rules.ts";
 import {
   existsInAll,
   keepCurrent,
@@ -33,7 +34,7 @@ export function sectionMerge(path: string): TextMerge {
       (text) => new Map(parseSections(text).map((one) => [one.id, sorted(one)])),
     );
     const merged = mergeMaps(sections, (values, id) =>
-      existsInAll(values) && values.lost.type === values.current.type
+      existsInAll(values) && isSameKind(values.lost, values.current)
         ? mergeSection(values, onConflict)
         : resolve(values, id, onConflict),
     );
@@ -46,6 +47,11 @@ export function sectionMerge(path: string): TextMerge {
       changed.filter((one) => !refused.includes(one)).map((one) => asWritten(one, texts.current)),
     );
   };
+}
+
+/** The nodes of a rule mean the opposite once one side has made it negative. */
+function isSameKind(one: Section, other: Section): boolean {
+  return one.type === other.type && avoidsNodes(one) === avoidsNodes(other);
 }
 
 /** These are sets. Proxmox writes some of them in a different order every time. */

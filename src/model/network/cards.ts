@@ -98,10 +98,10 @@ function movableByHa(context: Context, guest: GuestSetup, cards: readonly GuestC
   if (guest.ha === undefined || guest.ha === "disabled" || atHome.length === 0) return [];
   const affinity = nodeAffinityOf(context.configs.cluster.ha, guest.id);
   const names = context.nodes.map(({ name }) => name);
-  const site = names.filter((node) => atHome.every(({ lan }) => isOnLan(lan, node)));
-  const others = names.filter(
-    (node) => !site.includes(node) && (!affinity?.isStrict || affinity.priorities.has(node)),
-  );
+  // The advice must not open a node that the owner has ruled out.
+  const allowed = names.filter((node) => affinity?.allows(node) ?? true);
+  const site = allowed.filter((node) => atHome.every(({ lan }) => isOnLan(lan, node)));
+  const others = allowed.filter((node) => !site.includes(node));
   if (others.length === 0) return [];
   const resource = haServiceId(guest);
   const [name, list] = [`site-${guest.id}`, `--nodes ${site.join()}`];
@@ -109,13 +109,11 @@ function movableByHa(context: Context, guest: GuestSetup, cards: readonly GuestC
   const create = hasGroups
     ? `ha-manager groupadd ${name} ${list} --restricted 1 &&\nha-manager set ${resource} --group ${name}`
     : `ha-manager rules add node-affinity ${name} --resources ${resource} \\\n${list} --strict 1`;
-  const priorities = new Map(site.map((node) => [node, affinity?.priorities.get(node) ?? 0]));
-  const strict = affinity?.title.startsWith("HA group") ? "--restricted 1" : "--strict 1";
   const restrict = !affinity
     ? create
     : affinity.isShared
       ? `take it out of ${affinity.title}, and run\n${create}`
-      : `${affinity.setNodes(priorities)} ${strict}`;
+      : `${affinity.confine(site, names)} ${affinity.strictOption}`;
   const remove = `leave it to tailmox failover: ha-manager remove ${resource}`;
   return [
     {
@@ -135,9 +133,7 @@ function returnableByHa(context: Context, guest: GuestSetup, cards: readonly Gue
   const card = cards.find(({ isOffsite }) => isOffsite);
   if (guest.ha === undefined || guest.ha === "disabled" || !card) return [];
   const affinity = nodeAffinityOf(context.configs.cluster.ha, guest.id);
-  const nodes = nodesOf(context, card.lan).filter(
-    (node) => !affinity?.isStrict || affinity.priorities.has(node),
-  );
+  const nodes = nodesOf(context, card.lan).filter((node) => affinity?.allows(node) ?? true);
   if (nodes.length === 0) return [];
   return [
     {

@@ -138,8 +138,10 @@ function withChoiceOfHa(
   // Taking a node out of a rule that other guests share could take away the only node that can start them.
   const restrict = affinity?.isShared
     ? `take it out of ${affinity.title}, then: ${ownRule}`
-    : (affinity?.setNodes(new Map(names.map((name) => [name, affinity.priorities.get(name) ?? 0]))) ??
-      ownRule);
+    : (affinity?.confine(
+        names,
+        ranked.map(({ node }) => node),
+      ) ?? ownRule);
   const fix = `${failure.fix}; or keep it off ${failure.node}: ${restrict}`;
   const obstacle = {
     key: "ha",

@@ -145,5 +145,5 @@ const COPIED = { kind: "executable", digest: undefined };
 
 function isForbiddenByHa(ha: HaConfig, { id, ha: state }: GuestSetup, node: string): boolean {
   const rule = state === undefined ? undefined : nodeAffinityOf(ha, id);
-  return rule?.isStrict === true && !rule.priorities.has(node);
+  return rule?.allows(node) === false;
 }

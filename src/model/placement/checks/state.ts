@@ -84,10 +84,10 @@ export function checkHa(context: Context, source: Source): void {
   const refuse = (why: string, fix: string) => context.obstacles.push({ key: "ha", why, fix });
   const affinity = nodeAffinityOf(cluster.ha, guest.id);
   if (affinity) {
-    const { title, priorities } = affinity;
-    const fix = affinity.setNodes(new Map(priorities).set(node.name, priorities.get(guest.home) ?? 0));
+    const { title } = affinity;
+    const fix = affinity.admit(node.name, guest.home);
     const isPreferred = preferredNodes(affinity, [guest.home, node.name]).includes(node.name);
-    if (affinity.isStrict && !priorities.has(node.name)) refuse(`${title} does not allow ${node.name}`, fix);
+    if (!affinity.allows(node.name)) refuse(`${title} does not allow ${node.name}`, fix);
     else if (context.isPlanned && affinity.failsBack && !isPreferred)
       refuse(`${title} prefers ${guest.home}, so HA would move it back at once`, fix);
   }

@@ -16,6 +16,7 @@ const PARTING: Parting = {
     ["302", "pve2"],
   ]),
   outOfHa: new Set(["300", "301"]),
+  remaining: ["pve1", "pve2"],
 };
 
 test("a storage loses the node from its list, and goes where only that node had it", () => {
@@ -105,6 +106,16 @@ resource-affinity: apart
 `;
   expect(edit("rules.cfg", rules)[0]).toBe("node-affinity: near\n\tnodes pve1:2\n\tresources vm:302\n\n");
   expect(edit("groups.cfg", "group: near\n\tnodes pve3:1,pve1\n\n")[0]).toBe("group: near\n\tnodes pve1\n\n");
+});
+
+test.each([
+  ["pve1,pve3", "pve1"],
+  ["pve3", undefined],
+  ["pve1,pve2", undefined],
+])("a rule that avoids %s stays only if it still chooses between nodes", (before, after) => {
+  const rule = (nodes: string) =>
+    `node-affinity: r\n\taffinity negative\n\tnodes ${nodes}\n\tresources vm:302\n\n`;
+  expect(edit("rules.cfg", rule(before))[0]).toBe(after ? rule(after) : "");
 });
 
 test("a file that names neither the node nor its guests stays byte for byte", () => {

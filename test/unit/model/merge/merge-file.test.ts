@@ -32,6 +32,15 @@ test.each(["priv/authorized_keys", "priv/known_hosts"])("the recorded %s is merg
   expectEitherWay(path, base, without(first), without(second), without(first, second));
 });
 
+test("a node that one side has added to a rule is not avoided because the other side made the rule negative", () => {
+  const rule = (lines: string) => `node-affinity: r\n${lines}\tresources vm:100\n\n`;
+  const negative = rule("\taffinity negative\n\tnodes pve3\n");
+  expect(merge("ha/rules.cfg", rule("\tnodes pve1\n"), rule("\tnodes pve1,pve2\n"), negative)).toMatchObject({
+    text: negative,
+    hasConflict: true,
+  });
+});
+
 describe("user.cfg", () => {
   const [ANN, BOB] = ["user:ann@pve:1:0::::::\n", "user:bob@pve:1:0::::::\n"];
 

@@ -273,6 +273,9 @@ describe("a guest's bridge", () => {
     );
     expect(found({ files: rule("\tnodes pve1:2,pve4\n") })).toEqual(["ha-other-site advice"]);
     expect(found({ files: rule("\tnodes pve1:2,pve4\n\tstrict 1\n") })).toEqual([]);
+    const avoiding = (nodes: string) => rule(`\taffinity negative\n\tnodes ${nodes}\n\tstrict 1\n`);
+    expect(problems({ files: avoiding("pve2") })[0]?.fix).toContain("web --nodes pve2,pve3 --strict 1");
+    expect(found({ files: avoiding("pve2,pve3") })).toEqual([]);
     expect(found({ files: { "ha/resources.cfg": "vm: 100\n\tstate ignored\n" } })).toEqual([]);
   });
 

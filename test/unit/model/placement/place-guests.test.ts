@@ -79,6 +79,7 @@ describe("HA", () => {
       service_status: { "vm:1": { node: "a", state }, "vm:2": { node: "b", state: "started" } },
       ...more,
     });
+  const avoid = (nodes: string, more = "") => rule(nodes, `\taffinity negative\n${more}`);
   const apart = "resource-affinity: r\n\tresources vm:1,vm:2\n\taffinity negative\n";
 
   test.each<[Files, string]>([
@@ -87,6 +88,11 @@ describe("HA", () => {
     [{ haRules: rule("a:2,b:1") }, "blocked: HA rule r prefers a, so HA would move it back at once"],
     [{ haRules: rule("a:2,b:1"), haResources: "vm: 1\n\tfailback 0\n" }, "starts"],
     [{ haRules: rule("a,c", "\tstrict 1\n"), haResources: "vm: 1\n\tstate ignored\n" }, "starts"],
+    [{ haRules: avoid("b", "\tstrict 1\n") }, "blocked: HA rule r does not allow b"],
+    [{ haRules: avoid("c", "\tstrict 1\n") }, "starts"],
+    [{ haRules: avoid("b:1", "\tstrict 1\n") }, "starts"],
+    [{ haRules: avoid("b") }, "blocked: HA rule r prefers a, so HA would move it back at once"],
+    [{ haRules: avoid("a") }, "starts"],
     [{ haGroups: "group: g\n\tnodes a,c\n\trestricted 1\n" }, "blocked: HA group g does not allow b"],
     [{ haGroups: "group: g\n\tnodes a:2,b\n\tnofailback 1\n" }, "starts"],
     [
@@ -113,6 +119,29 @@ describe("HA", () => {
     ["", { haMemory: memory("started", { disarm: {} }) }, "blocked: HA is disarmed and recovers no guests"],
   ])("a failover with %j and %j", (config, files, expected) => {
     expect(outcome(assess(config, { cluster: { haResources, ...files } }))).toBe(expected);
+  });
+
+  // b and c have a replica, and d has none.
+  test.each([
+    ["b,c", "\tstrict 1\n", ["b"], "--nodes c"],
+    ["b", "\tstrict 1\n", ["b"], "--disable 1"],
+    ["b", "\tstrict 1\n", ["b", "c", "d"], "--nodes b,d"],
+    ["b,c", "", ["b", "c", "d"], "--nodes d"],
+  ])("the advice for a rule that avoids %s (%j) lets the guest start", (nodes, more, names, options) => {
+    const best = (haRules: string) => {
+      const files = { haResources, haRules };
+      return assessOnNodes(
+        clusterOf(files),
+        guestOf("", files),
+        names.map((name) => nodeOf(name)),
+      )[0];
+    };
+    expect(best(avoid(nodes, more))?.obstacles[0]?.fix).toEndWith(
+      `ha-manager rules set node-affinity r ${options}`,
+    );
+    const [option, value = ""] = options.split(" ");
+    const followed = option === "--nodes" ? avoid(value, more) : avoid(nodes, `${more}\tdisable\n`);
+    expect(best(followed)?.obstacles).toEqual([]);
   });
 
   test("may choose a node without a replica, unless a rule prevents it", () => {

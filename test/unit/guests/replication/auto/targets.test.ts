@@ -88,6 +88,14 @@ test.each<[string, (sim: Simulator) => unknown]>([
         );
     },
   ],
+  [
+    "is avoided by a negative HA rule",
+    (sim) => {
+      const rule = "node-affinity: r\n\taffinity negative\n\tnodes pve2\n\tresources vm:100\n\tstrict 1\n";
+      sim.node("pve1").write("/etc/pve/ha/resources.cfg", "vm: 100\n");
+      sim.node("pve1").write("/etc/pve/ha/rules.cfg", rule);
+    },
+  ],
 ])("it passes over a node that %s", (_, prepare) =>
   withAuto(async (sim) => {
     await sim.addGuest("100");
