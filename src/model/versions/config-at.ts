@@ -1,5 +1,6 @@
 /** The configuration with which a guest continues from a restore point. */
 
+import { keyIs } from "../../pve/traits/config-keys.ts";
 import {
   allVolumesOf,
   type GuestVolume,
@@ -100,7 +101,7 @@ export function withoutVolumes(text: string, isAbsent: (volume: GuestVolume) => 
     sections.flatMap(([section, settings]) =>
       volumesOf({ settings })
         .filter(isAbsent)
-        .flatMap(({ slot, role }) => (role === "memory" ? MEMORY_KEYS : [slot]))
+        .flatMap(({ slot, role }) => (role === "memory" ? [...settings.keys()].filter((key) => keyIs(key, "savedMemory")) : [slot]))
         .map((key) => ({ key, section })),
     ),
   );
