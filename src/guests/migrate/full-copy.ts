@@ -14,6 +14,7 @@ import { allVolumesOf, type GuestVolume, isCloudInit, isImage, sizeOf } from "..
 import { type GuestSetup, readSetup } from "../../pve/guests/guest.ts";
 import { type CopyOptions, migrateCommand } from "../../pve/guests/guests.ts";
 import {
+  allowsContent,
   contentWith,
   datasetIn,
   isAvailableOn,
@@ -23,7 +24,7 @@ import {
 } from "../../pve/guests/storage.ts";
 import { holdsDisksOf, replicaStorage, snapshotsOf } from "../../pve/guests/storage-on-node.ts";
 import type { ClusterConfig, PveNode } from "../../pve/nodes.ts";
-import { GUEST_DISKS } from "../../pve/traits/content-types.ts";
+import { GUEST_DISKS, volumeContent } from "../../pve/traits/content-types.ts";
 import { hasTrait, typesWith } from "../../pve/traits/storage-types.ts";
 import { withSafeRate } from "../replication/plan.ts";
 import { viewFrom } from "./failback.ts";
@@ -212,7 +213,7 @@ function chooseStorage(
       free.has(one.id) &&
       isAvailableOn(one, target.name) &&
       !isShared(one) &&
-      holdsDisksOf(one, guest) &&
+      volumes.every((volume) => allowsContent(one, volumeContent(guest, volume))) &&
       takes(one),
   );
   const rank = ({ type = "" }: Section) => (type === own?.type ? -1 : typesWith("local").indexOf(type));

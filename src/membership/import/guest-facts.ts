@@ -3,9 +3,9 @@ import { parseSections, type Section } from "../../pve/files/section-file.ts";
 import { type GuestConfig, parseGuestConfig } from "../../pve/guests/config.ts";
 import { type GuestId, readConfigFiles } from "../../pve/guests/guest.ts";
 import { parseVolume, type Volume, volumesOf } from "../../pve/guests/renumber-config.ts";
-import { isAvailableOn, listVolumes } from "../../pve/guests/storage.ts";
-import { holdsDisksOf } from "../../pve/guests/storage-on-node.ts";
+import { contentTypesOf, isAvailableOn, listVolumes } from "../../pve/guests/storage.ts";
 import { listStopped } from "../../pve/guests/vms.ts";
+import { isGuestContent } from "../../pve/traits/content-types.ts";
 import { hasTrait } from "../../pve/traits/storage-types.ts";
 
 /** A guest of the joining host. */
@@ -27,9 +27,7 @@ export interface GuestFacts {
 export async function readGuestFacts(reader: Reader, node: string): Promise<GuestFacts> {
   const storages = await readStorages(reader);
   const renaming = storages.filter(
-    (storage) =>
-      hasTrait(storage, "renumbers") &&
-      (holdsDisksOf(storage, { tool: "qm" }) || holdsDisksOf(storage, { tool: "pct" })),
+    (storage) => hasTrait(storage, "renumbers") && contentTypesOf(storage).some(isGuestContent),
   );
   const lists = renaming.map(async (storage) => {
     const { id } = storage;

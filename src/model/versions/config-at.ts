@@ -1,6 +1,5 @@
 /** The configuration with which a guest continues from a restore point. */
 
-import { keyIs } from "../../pve/traits/config-keys.ts";
 import {
   allVolumesOf,
   type GuestVolume,
@@ -11,6 +10,7 @@ import {
   volumesOf,
 } from "../../pve/guests/config.ts";
 import { withOnlySettings, withSettings } from "../../pve/guests/edit-config.ts";
+import { keyIs } from "../../pve/traits/config-keys.ts";
 import { withChanges } from "../records/adjustments.ts";
 
 /** The settings at a snapshot, or the current ones, without what describes a moment and not the guest. */
@@ -101,7 +101,9 @@ export function withoutVolumes(text: string, isAbsent: (volume: GuestVolume) => 
     sections.flatMap(([section, settings]) =>
       volumesOf({ settings })
         .filter(isAbsent)
-        .flatMap(({ slot, role }) => (role === "memory" ? [...settings.keys()].filter((key) => keyIs(key, "savedMemory")) : [slot]))
+        .flatMap(({ slot, role }) =>
+          role === "memory" ? [...settings.keys()].filter((key) => keyIs(key, "savedMemory")) : [slot],
+        )
         .map((key) => ({ key, section })),
     ),
   );

@@ -38,7 +38,7 @@ export function extendedTo(storage: Section, node: string, own: Section): Sectio
 }
 
 /** A storage without a `content` line has the default of its type (docs/facts/proxmox.md#content-types). */
-function contentTypesOf(storage: Section): string[] {
+export function contentTypesOf(storage: Section): string[] {
   const line = setting(storage, "content");
   // Most plugins of other vendors hold guests, and Proxmox has the last word when one starts.
   if (line === undefined) return [...(storageTypeOf(storage)?.content ?? widenedContent([], GUEST_DISKS))];

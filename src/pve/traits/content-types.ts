@@ -1,5 +1,7 @@
 /** What a storage's content types allow (docs/facts/proxmox.md#content-types). */
 
+import type { VolumeRole } from "./config-keys.ts";
+
 export type Content =
   | "images"
   | "rootdir"
@@ -39,6 +41,14 @@ const CONTENT_TYPES: ReadonlyMap<string, ContentType> = new Map(
 /** The content type of the disks of VMs, or of containers. */
 export function diskContent({ tool }: { readonly tool: "qm" | "pct" }): Content {
   return tool === "qm" ? "vm-vol" : "ct-vol";
+}
+
+/** The same for one volume of a guest, which may be the saved memory of a VM. */
+export function volumeContent(
+  guest: { readonly tool: "qm" | "pct" },
+  { role }: { readonly role: VolumeRole },
+): Content {
+  return role === "memory" ? "vm-state" : diskContent(guest);
 }
 
 export const GUEST_DISKS: readonly Content[] = ["vm-vol", "ct-vol"];

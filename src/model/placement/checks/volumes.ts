@@ -26,7 +26,7 @@ import {
   zfsPoolOf,
 } from "../../../pve/guests/storage.ts";
 import { replicaStorage, volidOn } from "../../../pve/guests/storage-on-node.ts";
-import { diskContent, genericContent } from "../../../pve/traits/content-types.ts";
+import { genericContent, volumeContent } from "../../../pve/traits/content-types.ts";
 import { hasTrait } from "../../../pve/traits/storage-types.ts";
 import { isThin } from "../../../storage/volume-names.ts";
 import { findReplica } from "../../disks/probed.ts";
@@ -284,7 +284,7 @@ function whyNotStorage(context: Context, own: Section, volume: GuestVolume): Mis
       return { ...missing, code: "shared-storage", fix: offLostStorage(context, volume) };
     return { ...missing, fix: `set up that storage on ${node.name}, then: ${missing.fix}` };
   }
-  const needed = isImage(volume) ? "iso" : diskContent(guest);
+  const needed = isImage(volume) ? "iso" : volumeContent(guest, volume);
   // Proxmox writes the line for every storage. An entry without it is left to the start.
   if (setting(storage, "content") === undefined || allowsContent(storage, needed)) return undefined;
   return refuse(
