@@ -1,6 +1,7 @@
 /* This feature replicates guests, fails them over and migrates them. Other features may use only what is listed here. */
 
 export { planMigrations } from "./migrate/migrate.ts";
+export { isMovedByTailmox } from "./migrate/older-node.ts";
 export { findMigrations, type Migration, type MigrationRequest } from "./migrate/plan.ts";
 export { enableNetwork } from "./network/enable.ts";
 export { networkPart } from "./network/part.ts";

@@ -2,6 +2,13 @@ import { z } from "zod";
 import { UserError } from "../errors.ts";
 import { counted } from "../format.ts";
 import { pveshGet } from "../pve/ask.ts";
+import {
+  lowestVmid,
+  NO_VMID_LEFT,
+  readVmidRules,
+  type VmidRules,
+  whyVmidRefused,
+} from "../pve/guests/vmids.ts";
 import { listVms, readVm, type VmConfig, type VmRow } from "../pve/guests/vms.ts";
 import { isNodeName } from "../pve/node.ts";
 import { contentAllows, diskContent } from "../pve/traits/content-types.ts";
@@ -69,14 +76,22 @@ export function planCreate(options: CreateOptions, facts: CreateFacts): CreatePl
 
 function numbered(names: readonly string[], { vmid: first }: CreateOptions, facts: CreateFacts): NodePlan[] {
   const taken = new Set(facts.taken);
-  let next = first ?? 100;
+  let next = first;
   return names.map((name) => {
     const present = facts.testbed.vms.find((vm) => vm.name === name);
     if (present) return { name, vmid: present.vmid, present };
-    while (first === undefined && taken.has(next)) next += 1;
-    if (taken.has(next)) throw takenId(next, facts);
-    taken.add(next);
-    return { name, vmid: next++, present: undefined };
+    const vmid = next === undefined ? lowestVmid(facts.rules, (id) => taken.has(id)) : next++;
+    if (vmid === undefined)
+      throw new UserError("E_TESTBED_VMID", `there is no free VMID for ${name}`, NO_VMID_LEFT);
+    if (taken.has(vmid)) throw takenId(vmid, facts);
+    const likely = whyVmidRefused(facts.rules, vmid);
+    if (likely)
+      throw new UserError("E_TESTBED_VMID", `Proxmox would refuse the VMID ${vmid}`, {
+        likely,
+        fix: OTHER_VMID,
+      });
+    taken.add(vmid);
+    return { name, vmid, present: undefined };
   });
 }
 
@@ -155,11 +170,13 @@ function noNested(nested: boolean | undefined): UserError {
   });
 }
 
+const OTHER_VMID = "use a different --vmid, or omit it to let tailmox choose free VMIDs";
+
 function takenId(vmid: number, { vms }: CreateFacts): UserError {
   const name = vms.find((vm) => vm.vmid === vmid)?.name;
   return new UserError("E_TESTBED_VMID", `VMID ${vmid} is in use${name ? ` by "${name}"` : ""}`, {
     likely: "a VM or container that is not part of the testbed has it; nothing was changed",
-    fix: "use a different --vmid, or omit it to let tailmox choose free VMIDs",
+    fix: OTHER_VMID,
   });
 }
 
@@ -220,6 +237,7 @@ interface CreateFacts {
   readonly vms: readonly VmRow[];
   /** The VMIDs of all guests in the cluster, including containers. */
   readonly taken: ReadonlySet<number>;
+  readonly rules: VmidRules;
   /** This is undefined if no VM on this node has the template's VMID. */
   readonly template: (VmConfig & { readonly vmid: number; readonly canLink: boolean }) | undefined;
   /** The size of the image. It is undefined if there is no such file, or if no image was given. */
@@ -244,7 +262,7 @@ export async function readCreateFacts(
   { template, image }: { template: number | undefined; image: string | undefined },
 ): Promise<CreateFacts> {
   const { host, node } = hypervisor;
-  const [testbed, vms, guests, storages, status, bridges, nested] = await Promise.all([
+  const [testbed, vms, guests, storages, status, bridges, nested, rules] = await Promise.all([
     readTestbed(host, node),
     listVms(host, node),
     pveshGet(host, z.array(guestJson), "/cluster/resources", ["--type", "vm"]),
@@ -252,12 +270,14 @@ export async function readCreateFacts(
     pveshGet(host, statusJson, `/nodes/${node}/status`),
     host.list("/sys/class/net"),
     readNested(hypervisor),
+    readVmidRules(host),
   ]);
   const isHere = vms.some(({ vmid }) => vmid === template);
   return {
     testbed,
     vms,
     taken: new Set([...guests, ...vms].map(({ vmid }) => vmid)),
+    rules,
     template: template !== undefined && isHere ? await readTemplate(hypervisor, template) : undefined,
     imageBytes: image === undefined ? undefined : await sizeOf(hypervisor, image),
     storages: storages.map(({ storage, type, content, avail, active }) => ({

@@ -1,20 +1,32 @@
 import { reasonOf, UserError } from "../errors.ts";
-import { findMigrations, type Migration, type MigrationRequest, planMigrations } from "../guests/index.ts";
+import {
+  findMigrations,
+  isMovedByTailmox,
+  type Migration,
+  type MigrationRequest,
+  planMigrations,
+} from "../guests/index.ts";
 import type { Host } from "../host/host.ts";
 import type { Cluster } from "../model/cluster.ts";
 import type { InspectedCluster } from "../model/inspection/inspected.ts";
 import { plannedOffline } from "../model/inspection/votes.ts";
 import { snapshotNames } from "../pve/guests/config.ts";
+import { keepsUids, UID_SINCE } from "../pve/guests/uid.ts";
 import type { Work } from "./context.ts";
 import { nodesOnSameLan } from "./network.ts";
 import { findNeededGuests } from "./routers.ts";
+import type { Update } from "./updates.ts";
 
-/** Finds another node for each of `ids` that still runs on this one, for the time of its reboot. Throws E_UPGRADE_REFUSED. */
+/**
+ * Finds another node for each of `ids` that still runs on this one, for the time of its reboot. `packages` are the updates
+ * that it will have when they return. Throws E_UPGRADE_REFUSED.
+ */
 export async function planEvacuation(
   cluster: Cluster,
   host: Host,
   facts: InspectedCluster,
   ids: readonly string[],
+  packages: readonly Update[] = [],
 ): Promise<Migration[]> {
   if (ids.length === 0) return [];
   const running = await cluster.guests.listRunning(host);
@@ -24,19 +36,28 @@ export async function planEvacuation(
     .map(({ name }) => name)
     .filter((name) => name !== host.name && !away.includes(name));
   const nearby = nodesOnSameLan(facts, host.name);
+  const oneWay = findOneWayNodes(facts, host.name, packages);
   return Promise.all(
     running
       .filter(({ id }) => ids.includes(id))
       .map(({ id }) => {
         const need = needed.find(({ guest }) => guest.id === id);
-        if (!need) return findEvacuation(cluster, id, others, false);
-        if (nearby.length > 0) return findEvacuation(cluster, id, nearby, need.routes.length > 0);
+        if (!need) return findEvacuation(cluster, id, others, oneWay, false);
+        if (nearby.length > 0) return findEvacuation(cluster, id, nearby, oneWay, need.routes.length > 0);
         throw new UserError("E_UPGRADE_REFUSED", `guest ${id} cannot leave the site of ${host.name}`, {
           likely: `${need.reason}, and no other node is on that LAN`,
           fix: "leave this guest out of --move; see tailmox help upgrade",
         });
       }),
   );
+}
+
+/** The nodes from which Proxmox would not migrate a guest back to `home` (docs/facts/proxmox.md#guest-identity). */
+function findOneWayNodes({ members }: InspectedCluster, home: string, packages: readonly Update[]): string[] {
+  const versionOf = (node: string) => members.find(({ name }) => name === node)?.packages.get("pve-manager");
+  const updated = packages.find(({ name }) => name === "pve-manager")?.to ?? versionOf(home);
+  if (keepsUids(updated) !== false) return [];
+  return members.map(({ name }) => name).filter((name) => keepsUids(versionOf(name)));
 }
 
 /**
@@ -47,6 +68,7 @@ async function findEvacuation(
   cluster: Cluster,
   id: string,
   targets: readonly string[],
+  oneWay: readonly string[],
   isRouter: boolean,
 ): Promise<Migration> {
   const reasons: string[] = [];
@@ -60,6 +82,10 @@ async function findEvacuation(
         reasons.push(`${target} would need a full copy: ${migration.fullCopy.reason.message}`);
       else if (migration.isHandover && snapshotNames(migration.guest).length > 0)
         reasons.push(`its snapshots on LVM-thin would not follow it to ${target}`);
+      else if (oneWay.includes(target) && !isMovedByTailmox(migration.guest, migration))
+        reasons.push(
+          `it could not return from ${target}, because ${migration.source.name} would still be older than Proxmox VE ${UID_SINCE}`,
+        );
       else if (isRouter && migration.way !== "live")
         reasons.push(`it is a router, and cannot migrate live to ${target}`);
       else if (cutOff) reasons.push(`${target} is at another site, and ${cutOff.why} (${cutOff.fix})`);
@@ -89,12 +115,13 @@ export async function evacuate(
   host: Host,
   facts: InspectedCluster,
   ids: readonly string[],
+  packages: readonly Update[] = [],
 ): Promise<void> {
   if (ids.length === 0) return;
   for (const { id } of (await work.cluster.guests.listRunning(host)).filter((guest) =>
     ids.includes(guest.id),
   )) {
-    for (const migration of await planEvacuation(work.cluster, host, facts, [id]))
+    for (const migration of await planEvacuation(work.cluster, host, facts, [id], packages))
       await migrate(work, migration);
   }
 }

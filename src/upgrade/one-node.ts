@@ -71,7 +71,7 @@ async function install(work: Work, host: Host, { node, moving }: UpgradeCheckpoi
   if (updates.reboots) {
     await untilCephAgrees(host, work.waitMs, onProgress);
     // Guests leave before the update, because Proxmox can migrate to a newer version but not always to an older one.
-    if (updates.unfinished.length === 0) await evacuate(work, host, facts, moving);
+    if (updates.unfinished.length === 0) await evacuate(work, host, facts, moving, updates.packages);
   }
   assertNotStopped();
   await installUpdates(host, updates.unfinished.length > 0, onProgress);

@@ -48,7 +48,7 @@ export async function planNode(
   const running = await cluster.guests.listRunning(host);
   const staying = running.filter(({ id }) => !move.includes(id));
   const [migrations, needed, control, ceph, warnings] = await Promise.all([
-    planEvacuation(cluster, host, facts, move),
+    planEvacuation(cluster, host, facts, move, packages),
     reboots ? findNeededGuests(host, facts, staying) : [],
     reboots || restartsTailscale(updates) ? controlServerRisk(host, facts) : undefined,
     reboots ? planCephWait(host) : undefined,

@@ -11,7 +11,7 @@
 import { counted } from "../../format.ts";
 import { because } from "../../host/unattended.ts";
 import type { Cluster } from "../../model/cluster.ts";
-import { guestPaths } from "../../model/merge/paths.ts";
+import { guestOf, guestPaths } from "../../model/merge/paths.ts";
 import { planMerge } from "../../model/merge/plan.ts";
 import { putBack } from "../../model/merge/put-back.ts";
 import { isSynchronised, untilMembershipChanges } from "../../model/splits/current-files.ts";
@@ -26,6 +26,7 @@ import {
 } from "../../model/splits/periods.ts";
 import { closePeriod } from "../../model/splits/receipts.ts";
 import { hasOwnerDecided, setPeriodAside } from "../../model/splits/set-aside.ts";
+import { isSameApartFromMeta } from "../../pve/guests/uid.ts";
 import { applyMergePlan } from "./settle.ts";
 
 /**
@@ -62,7 +63,10 @@ export async function reinstate(cluster: Cluster, startService: () => Promise<vo
 async function leaveToOwner(cluster: Cluster, period: Period): Promise<void> {
   const { here } = cluster;
   const plan = await planMerge(cluster, period, "present node");
-  if (plan.outstanding.length === 0) return markPeriod(here, period.id);
+  // Any backup gives a guest its uid, and that is nothing to ask the owner about.
+  const isOnlyUid = (path: string) =>
+    guestOf(path) && isSameApartFromMeta(period.base.get(path), period.lost.get(path));
+  if (plan.outstanding.every(isOnlyUid)) return markPeriod(here, period.id);
   // A guest whose VMID another one has cannot wait, because that one's replication would overwrite its disks.
   await putBack(here, { ...plan, files: plan.files.filter(({ references }) => references) });
   const added = plan.outstanding.filter((path) => !period.base.has(path));

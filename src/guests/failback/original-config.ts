@@ -5,6 +5,8 @@ import { type AdjustmentRecord, withChanges } from "../../model/records/adjustme
 import { readPveFile } from "../../pve/files/pve-files.ts";
 import { settingsIn, withSettings } from "../../pve/guests/edit-config.ts";
 import { configPath, type GuestSetup } from "../../pve/guests/guest.ts";
+import { isUidTaken } from "../../pve/guests/taken-uids.ts";
+import { uidOf } from "../../pve/guests/uid.ts";
 
 /** The record of a failover lacks the first two, and the others describe a past state. */
 const NOT_RESTORED = ["cipassword", "sshkeys", "parent", "lock"];
@@ -29,8 +31,12 @@ export async function readOriginalConfig(
     (key) => !NOT_RESTORED.includes(key),
   );
   const inSnapshots = leftOutOn(records, guest, node)?.changes.filter(({ section }) => section !== undefined);
+  const former = { settings: new Map(Object.entries(original)) };
+  // A uid that the guest has been given since stays, unless it had one before.
+  const hadUid = uidOf(former) !== undefined && !(await isUidTaken(here, guest.id, former));
+  const restored = keys.filter((key) => key !== "meta" || hadUid);
   return withChanges(
-    withSettings(present, new Map(keys.map((key) => [key, original[key]]))),
+    withSettings(present, new Map(restored.map((key) => [key, original[key]]))),
     inSnapshots ?? [],
   );
 }

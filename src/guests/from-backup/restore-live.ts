@@ -17,6 +17,7 @@ import { liveRestoreCommand } from "../../pve/guests/backup-restore.ts";
 import { disksOf, parseGuestConfig } from "../../pve/guests/config.ts";
 import { configPath } from "../../pve/guests/guest.ts";
 import { endedWell, listTasks } from "../../pve/guests/qm.ts";
+import { putBackUid } from "../../pve/guests/taken-uids.ts";
 import { syncNode } from "../../pve/publish-address.ts";
 import { firewallPath, freeRestored, newRecord, putRecord } from "./restore.ts";
 import type { Restore } from "./restore-plan.ts";
@@ -109,6 +110,8 @@ export async function finishLive(
     await edit(host, path, `put back the notes of guest ${guest.id}`, (text) =>
       text?.replace(NOTES, () => notes),
     );
+    // The restore has given it the uid in the backup, or a new one. A restore by hand may yet need that.
+    if (outcome === "complete") await putBackUid(host, guest, parseGuestConfig(record.live.config));
     await putRecord(cluster, record, undefined);
     await removeUnit(host, record);
     if (outcome === "complete") return;

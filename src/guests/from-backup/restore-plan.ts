@@ -128,10 +128,10 @@ async function hasCloudInitDrive(host: Reader, { guest, node }: Wanted, storageI
   return typeof volumes === "string" || [...volumes].some((one) => one.includes(`vm-${guest.id}-cloudinit`));
 }
 
-/** Leaves out the keys that a backup does not contain, or that every restore changes. */
+/** Leaves out the keys that a backup does not contain, that every restore changes, or that only Proxmox sets. */
 function differingKeys(one: Settings, other: Settings): string[] {
   return [...new Set([...one.keys(), ...other.keys()])].filter(
-    (key) => one.get(key) !== other.get(key) && !/^(?:lock|parent|unused\d+|vmgenid)$/.test(key),
+    (key) => one.get(key) !== other.get(key) && !/^(?:lock|meta|parent|unused\d+|vmgenid)$/.test(key),
   );
 }
 

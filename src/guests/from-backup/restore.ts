@@ -17,6 +17,7 @@ import type { Cluster } from "../../model/cluster.ts";
 import { UNDO } from "../../model/records/failover-file.ts";
 import type { SpareRestore } from "../../model/records/restores.ts";
 import { RESTORES_STATE, type RestoreRecord, type Restores } from "../../model/records/restores.ts";
+import { NO_REPLICA_TAG } from "../../model/replicas/remembered.ts";
 import { readPveFile } from "../../pve/files/pve-files.ts";
 import { updatePveFile } from "../../pve/files/write.ts";
 import { listOwned, spareRestoreCommand } from "../../pve/guests/backup-restore.ts";
@@ -34,7 +35,10 @@ import {
 import { withoutSnapshots, withSettings } from "../../pve/guests/edit-config.ts";
 import { configPath, type GuestId } from "../../pve/guests/guest.ts";
 import { stopInstance } from "../../pve/guests/instance.ts";
+import { renumberVolume } from "../../pve/guests/renumber-config.ts";
+import { NO_POINTS_TAG } from "../../pve/guests/snapshots.ts";
 import { volumeName } from "../../pve/guests/storage.ts";
+import { NO_VMID_LEFT, readVmidRules, temporaryVmid } from "../../pve/guests/vmids.ts";
 import type { PveNode } from "../../pve/nodes.ts";
 import { syncDisk, syncNode } from "../../pve/publish-address.ts";
 import { freeVolume } from "../old-disks.ts";
@@ -64,7 +68,7 @@ export async function putRecord(
 }
 
 /** Far above the VMIDs that people choose, and below those of the clones of replicas. */
-const FIRST_SPARE_VMID = 999_998_000;
+const SPARE_VMIDS = [999_998_000, 999_998_999] as const;
 
 /** The record for a new restore. It is not written yet. */
 export async function newRecord(
@@ -149,13 +153,28 @@ async function canResume(host: Reader, record: RestoreRecord): Promise<boolean> 
 }
 
 async function begin(cluster: Cluster, host: Host, restore: Restore, isTest: boolean): Promise<SpareRestore> {
-  const [{ homes }, records] = await Promise.all([cluster.config(), readRestores(cluster)]);
-  let number = FIRST_SPARE_VMID;
-  while (homes.has(String(number)) || records.some(({ vmid }) => vmid === String(number))) number += 1;
+  const [{ homes }, records, rules] = await Promise.all([
+    cluster.config(),
+    readRestores(cluster),
+    readVmidRules(cluster.here),
+  ]);
+  const isTaken = (id: number) => homes.has(`${id}`) || records.some(({ vmid }) => vmid === `${id}`);
+  const number = temporaryVmid(rules, isTaken, SPARE_VMIDS);
+  if (number === undefined)
+    throw new UserError(
+      "E_RESTORE",
+      `there is no spare VMID for the restore of ${restore.guest.title}`,
+      NO_VMID_LEFT,
+    );
+  // Among the owner's VMIDs, only these tags keep tailmox's services away from the spare guest.
+  const tags = number < SPARE_VMIDS[0] ? ["--tags", `${NO_POINTS_TAG};${NO_REPLICA_TAG}`] : [];
   const record = { ...(await newRecord(host, restore, String(number))), isTest };
   await removeUnit(host, record);
   await putRecord(cluster, record, record);
-  await startUnit(host, record, spareRestoreCommand(record, isSet(restore.guest, "unprivileged")));
+  await startUnit(host, record, [
+    ...spareRestoreCommand(record, isSet(restore.guest, "unprivileged")),
+    ...tags,
+  ]);
   return record;
 }
 
@@ -173,7 +192,10 @@ async function nameDisks(cluster: Cluster, host: Reader, { guest, disks }: Resto
   let number = Math.max(-1, ...used.map((volid) => Number(/-disk-(\d+)/.exec(volid)?.[1] ?? -1)));
   const named: NonNullable<RestoreRecord["disks"]> = {};
   const add = (key: string, { volid: from, options }: GuestVolume) => {
-    const to = from.replaceAll(record.vmid, guest.id).replace(/-disk-\d+/, () => `-disk-${++number}`);
+    const to = renumberVolume(from, Number(record.vmid), Number(guest.id)).replace(
+      /-disk-\d+/,
+      () => `-disk-${++number}`,
+    );
     named[key] = { from, to, size: options.get("size") };
   };
   for (const [key, savedKey] of disks) {

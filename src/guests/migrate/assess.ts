@@ -12,9 +12,11 @@ import { planSnippets } from "../../model/replicas/snippets.ts";
 import type { GuestSetup } from "../../pve/guests/guest.ts";
 import type { ClusterConfig, PveNode } from "../../pve/nodes.ts";
 import { type Failback, findFailback } from "./failback.ts";
+import { checkVersions } from "./older-node.ts";
 import { findWiring, returningCards, type Wiring } from "./plan-cards.ts";
 import { refusal } from "./refusals.ts";
 import { spaceCheck } from "./space.ts";
+import type { Transport } from "./transport.ts";
 
 /** The node to which guests migrate, as the assessment of src/model/placement/assess.ts sees it. */
 export interface Destination {
@@ -33,6 +35,8 @@ export interface Destination {
     readonly cards: CardReach[];
     readonly wiring: Wiring | undefined;
   }>;
+  /** The same for the versions of Proxmox on both nodes. */
+  checkVersions(guest: GuestSetup, transport: Transport): Promise<string[]>;
   readonly claimSpace: ReturnType<typeof spaceCheck>;
   /** Counts the guest's memory as used. */
   reserve(guest: GuestSetup): void;
@@ -62,6 +66,11 @@ export async function readDestination(
   ]);
   const { network } = clusterFacts;
   const homes = new Map<string, NodeFacts>();
+  const homeOf = async (guest: GuestSetup) => {
+    const home = homes.get(guest.home) ?? (await readNodeFacts(await cluster.node(guest.home), []));
+    homes.set(guest.home, home);
+    return home;
+  };
   return {
     node,
     network,
@@ -79,8 +88,7 @@ export async function readDestination(
       return exchange ? { changes: [], warnings: [], ...found, switchData: exchange } : found;
     },
     async check(guest, failback, { staysOff, overcommit }) {
-      const home = homes.get(guest.home) ?? (await readNodeFacts(await cluster.node(guest.home), []));
-      homes.set(guest.home, home);
+      const home = await homeOf(guest);
       const { copied } = await planSnippets(cluster, config, [{ guest, target: node.name }]);
       const files = new Map(facts.files);
       for (const one of copied)
@@ -123,6 +131,7 @@ export async function readDestination(
         wiring: findWiring(network, guest, node.name, cards, [...returning.keys()]),
       };
     },
+    checkVersions: async (guest, transport) => checkVersions(guest, transport, await homeOf(guest), facts),
     reserve(guest) {
       facts = withGuest(facts, guest);
     },

@@ -22,6 +22,7 @@ import {
   type AdjustmentRecord,
   changeSettings,
   editAdjustments,
+  isRecordOf,
   readAdjustments,
   type SettingChange,
 } from "../../model/records/adjustments.ts";
@@ -30,6 +31,7 @@ import { isOfOutage } from "../../model/records/failovers.ts";
 import { volumeRole } from "../../pve/guests/config.ts";
 import { type GuestSetup, readSetup } from "../../pve/guests/guest.ts";
 import { datasetOf, datasetsIn, isAvailableOn, listVolumes, storageOf } from "../../pve/guests/storage.ts";
+import { putBackUid } from "../../pve/guests/taken-uids.ts";
 import type { ClusterConfig, PveNode } from "../../pve/nodes.ts";
 import { isThin } from "../../storage/volume-names.ts";
 import { protectLeftDisks } from "../left-disks.ts";
@@ -137,7 +139,16 @@ export async function endFailback(
   const guest = await readSetup(viewFrom(target, config, id), id);
   // Until now the guest might have gone back without its disks, which would then have been unprotected.
   if (failback) await driver.reattach(target, datasetsIn(config, guest));
+  if (failback) await restoreUid(cluster, guest, target);
   await (failback ? endRecords : markFailedBack)(cluster, guest);
+}
+
+/** An older node drops the uid, and the guest's backups would no longer match the one that it gets here. */
+async function restoreUid({ here }: Cluster, guest: GuestSetup, target: PveNode): Promise<void> {
+  const record = (await readAdjustments(here)).findLast(
+    (one) => one.node === target.name && isRecordOf(one, guest),
+  );
+  await putBackUid(target, guest, { settings: new Map(Object.entries(record?.original ?? {})) });
 }
 
 /** The part of `endFailback` that needs only /etc/pve. */

@@ -271,6 +271,7 @@ async function findMigration(
   const { initialSyncs, isHandover, fullCopy } = transport;
   const checked = await check(onTargetStorages(route, transport));
   checked.remarks.push(
+    ...(await destination.checkVersions(guest, transport)),
     ...(fullCopy ? fullCopyNotes(route, fullCopy) : isHandover ? handoverNotes(route) : []),
   );
   const disabled = initialSyncs?.length === 0 ? disabledJob(guest, facts?.job) : undefined;

@@ -23,6 +23,7 @@ import { parseGuestConfig } from "../../pve/guests/config.ts";
 import { withSettings } from "../../pve/guests/edit-config.ts";
 import { configPath } from "../../pve/guests/guest.ts";
 import { NO_POINTS_TAG } from "../../pve/guests/snapshots.ts";
+import { readVmidRules, recordVmid, whyVmidRefused } from "../../pve/guests/vmids.ts";
 import { SNAPSHOT_BYTES } from "../../storage/pool.ts";
 import { guestOfDisk, isCloudInitName, MOUNTED_PREFIX, shownName } from "../../storage/volume-names.ts";
 
@@ -75,8 +76,10 @@ export async function planBeside(
   const wanted = heading(point) + withSettings(text, own);
   const guest = { id, tool };
   const path = configPath(guest, node);
-  if (!(await readPveFile(cluster.here, path))?.startsWith(heading(point)))
+  if (!(await readPveFile(cluster.here, path))?.startsWith(heading(point))) {
     await assertFreeVmid(cluster, id, found, node);
+    await assertAllowedVmid(cluster, id);
+  }
   const needs = point.disks
     .filter(isHere)
     .map(({ volume = "" }) => ({ dataset: volume, bytes: SNAPSHOT_BYTES }));
@@ -95,6 +98,7 @@ export async function planBeside(
       const current = (await readPveFile(host, path)) ?? "";
       if (!current.startsWith(heading(point))) throw taken(id, "somebody has just created a guest with it");
       if (parseGuestConfig(current).settings.get("lock") !== "create") return "already done";
+      await recordVmid(host, id);
       // An interrupted run of another release may have chosen other names.
       await cloneVersion(cluster, host, point, disks, current);
       await write((old) => old && withLock(old, undefined));
@@ -141,6 +145,12 @@ export async function assertFreeVmid(
   const isItsOwn = (name: string) => guestOfDisk(name) === id && !isCloudInitName(name);
   const leftover = [...(nodes.get(node)?.keys() ?? [])].find(isItsOwn);
   if (leftover !== undefined) throw taken(id, `${shownName(leftover)} on ${node} has it in its name`);
+}
+
+/** Proxmox cannot refuse a guest whose configuration tailmox writes, so the owner's rule is applied here. */
+export async function assertAllowedVmid({ here }: Cluster, id: string): Promise<void> {
+  const why = whyVmidRefused(await readVmidRules(here), Number(id));
+  if (why) throw taken(id, why);
 }
 
 export function taken(id: string, likely: string): UserError {

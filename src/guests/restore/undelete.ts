@@ -30,11 +30,14 @@ import { configPath, type GuestSetup, readSetup, setupOf } from "../../pve/guest
 import { renumberConfig } from "../../pve/guests/renumber-config.ts";
 import { datasetIn } from "../../pve/guests/storage.ts";
 import { withStoragesOf } from "../../pve/guests/storage-on-node.ts";
+import { isUidTaken } from "../../pve/guests/taken-uids.ts";
+import { withoutUid } from "../../pve/guests/uid.ts";
+import { recordVmid } from "../../pve/guests/vmids.ts";
 import type { ClusterConfig, PveNode } from "../../pve/nodes.ts";
 import { syncNode } from "../../pve/publish-address.ts";
 import { isSaved } from "../../storage/volume-names.ts";
 import { prepareStart, switchDisks } from "../make-live.ts";
-import { assertFreeVmid, taken } from "./beside.ts";
+import { assertAllowedVmid, assertFreeVmid, taken } from "./beside.ts";
 
 /** Whether a point's disks depend on no other data, so that they can simply be renamed. */
 export function isWhole({ saved, text }: DiskVersion, { nodes }: Versions): boolean {
@@ -57,6 +60,8 @@ export async function planUndelete(
   if (!saved || !volumes)
     throw refusal(`its disks are on ${node}, which does not answer`, `bring ${node} back online`);
   await assertFreeVmid(cluster, id, found, node);
+  // A guest that gets its own VMID back is not a new one.
+  if (id !== guest) await assertAllowedVmid(cluster, id);
   const gaps = lackingDisks(point, ({ copies }) => copies.some(({ volume }) => isSaved(volume)));
   if (!gaps)
     throw refusal(
@@ -136,6 +141,7 @@ function recreateStep(cluster: Cluster, change: UndeleteSwitch): Step {
       const saved = await readSavedConfig(node, source);
       if (saved !== undefined) await reserve(cluster, change, saved);
       await cluster.guests.hasArrived(id, name);
+      await recordVmid(node, id);
       const config = await cluster.config();
       const guest = await readReserved(node, id, config);
       if (guest.settings.get("lock") !== "create") {
@@ -200,7 +206,8 @@ async function reserve(
   const settings = settingsAt(renumbered, undefined);
   // Its successor may have the same address, and its firewall rules are gone.
   settings.delete("onboot");
-  const text = withLock(withNewGeneration(withOnlySettings(renumbered, settings)), "create");
+  const own = withLock(withNewGeneration(withOnlySettings(renumbered, settings)), "create");
+  const text = (await isUidTaken(cluster.here, id, { settings })) ? withoutUid(own) : own;
   const path = configPath({ id, tool: settings.has("rootfs") ? "pct" : "qm" }, node);
   const host = await cluster.node(node);
   await editPveFile(host, path, `make guest ${id}`, (old) => old ?? text, "see tailmox help restore");

@@ -3,12 +3,20 @@ import { CHECK_TIME_SERVICE } from "../../host/clock-skew.ts";
 import type { Host } from "../../host/host.ts";
 import type { Inspection } from "../../model/inspection/inspect.ts";
 import type { InspectedCluster } from "../../model/inspection/inspected.ts";
+import { keepsUids, UID_SINCE } from "../../pve/guests/uid.ts";
 import { readOffloadFault } from "../../tailnet/cli/offload.ts";
 import type { Check, Finding } from "../finding.ts";
 import { ifInTime } from "../finding.ts";
 
 /** Checks the nodes' versions, clocks and certificates. */
-export const versionChecks: readonly Check[] = [clocks, certificates, oldCorosync, apart, tailscaleApart];
+export const versionChecks: readonly Check[] = [
+  clocks,
+  certificates,
+  oldCorosync,
+  apart,
+  uidsApart,
+  tailscaleApart,
+];
 
 /** Proxmox rejects another node's logins at a difference of five minutes, and HA's locks expire by file times. */
 const MAX_SKEW_MS = 5_000;
@@ -108,6 +116,27 @@ function apart({ members }: InspectedCluster): Finding[] {
       what: `the nodes run different versions of Proxmox VE: ${known.map(({ name, version }) => `${name} ${version}`).join(", ")}`,
       why: "Proxmox supports this only during an upgrade, and guests cannot migrate back to the older version.",
       fix: "upgrade the older nodes, one at a time: https://pve.proxmox.com/wiki/Upgrade_from_8_to_9",
+    },
+  ];
+}
+
+/** A failover to the newer node works, so without this the owner would learn of it only at the failback. */
+function uidsApart({ members }: InspectedCluster): Finding[] {
+  const versionOf = ({ packages }: (typeof members)[number]) => packages.get("pve-manager");
+  const newer = members.filter((one) => keepsUids(versionOf(one))).map(({ name }) => name);
+  // `apart` reports an older major version.
+  const older = members.filter(
+    (one) => keepsUids(versionOf(one)) === false && versionOf(one)?.startsWith("9."),
+  );
+  if (newer.length === 0 || older.length === 0) return [];
+  return [
+    {
+      id: "migration-one-way",
+      level: "advice",
+      members: older.map(({ name }) => name),
+      what: `Proxmox refuses to migrate guests from ${newer.join(", ")} to ${older.map((one) => `${one.name} (${versionOf(one)})`).join(", ")}`,
+      why: `A node before ${UID_SINCE} drops the uid by which newer ones recognize a guest. A failover still works, but a failback to that node is refused, except with a replica on LVM-thin.`,
+      fix: "tailmox upgrade",
     },
   ];
 }

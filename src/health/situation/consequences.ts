@@ -23,7 +23,7 @@ const NEED_QUORUM = ["replication", "replication-late", "first-copy", "settings-
 /** The commands that these advise refuse while a node is missing, or would measure the outage. */
 const NEED_ALL_NODES = [
   ...["old-corosync", "versions-apart", "tailscale-apart", "vote-odd", "line", "unknown-house"],
-  ...["restless", "repeated", "test-failover-overdue"],
+  ...["migration-one-way", "restless", "repeated", "test-failover-overdue"],
 ];
 
 /** `told` are the findings that the report states in other words. */

@@ -21,6 +21,9 @@ import { changePve, type PveChange } from "../../pve/files/write.ts";
 import { parseGuestConfig } from "../../pve/guests/config.ts";
 import { configFolders, relativeConfigPath } from "../../pve/guests/guest.ts";
 import { renameInBackupDefaults, withStorageIds } from "../../pve/guests/storage-names.ts";
+import { readTakenUids, withoutTakenUid } from "../../pve/guests/taken-uids.ts";
+import { uidOf } from "../../pve/guests/uid.ts";
+import { parseVmidRules, USED_VMIDS, type VmidRules, withUsedVmids } from "../../pve/guests/vmids.ts";
 import { type Guest, guestList, type Merge, mergePve, withoutChanges } from "./merge.ts";
 import { readOtherFiles } from "./not-imported.ts";
 import { type Clash, clashError, importObstacles } from "./obstacles.ts";
@@ -47,6 +50,8 @@ interface Planned {
   readonly clashes: readonly Clash[];
   /** The VMIDs that the cluster uses. */
   readonly numbers: ReadonlySet<string>;
+  /** The cluster's rules for new VMIDs, with those that either side has used. */
+  readonly rules: VmidRules;
   /** Messages about what unreachable clusters still have of this host. */
   readonly owed: readonly string[];
 }
@@ -71,14 +76,23 @@ export async function planMerge(
   const members = cluster.members.map(({ name }) => name);
   const accounts = new Set(passwd.split("\n").map((line) => line.replace(unix(/:.*/), "")));
   const seen = await probeServers(host, member, clean.get("storage.cfg") ?? "");
-  const merge = mergePve(own, clean, { node, members, accounts, before, seen });
+  const uids = await readOtherUids(member, node, own.values());
+  const merge = mergePve(own, clean, { node, members, accounts, before, seen, uids });
+  const used = withUsedVmids(clean.get(USED_VMIDS) ?? "", own.get(USED_VMIDS) ?? "");
+  const rules = parseVmidRules(clean.get("datacenter.cfg") ?? "", used);
   const clashes = merge.guests.flatMap((guest): Clash[] => {
     const on = numbers.get(guest.id);
     return on === undefined || on === node ? [] : [{ ...guest, on }];
   });
   const owed = records.filter((_, index) => homes[index] === undefined).map(formatOwed);
   const left = [...merge.left, ...(await readOtherFiles(host, node, own))];
-  return { merge: { ...merge, left }, clashes, numbers: new Set(numbers.keys()), owed };
+  return { merge: { ...merge, left }, clashes, numbers: new Set(numbers.keys()), rules, owed };
+}
+
+/** The uids on the cluster's other nodes. They are not read unless one of `texts` has a uid. */
+async function readOtherUids(member: Reader, node: string, texts: Iterable<string>): Promise<Set<string>> {
+  const hasUids = [...texts].some((text) => uidOf(parseGuestConfig(text)) !== undefined);
+  return hasUids ? readTakenUids(member, (_, home) => home === node) : new Set();
 }
 
 /**
@@ -170,12 +184,14 @@ export async function finishImport(host: Host): Promise<string | undefined> {
   const { node } = record;
   const put = new Map(record.changes.flat().map(({ path, is }) => [path, is]));
   const storages = new Map(record.storages);
-  const changes = [...(await lastGuests(host, record.at))].flatMap(([id, last]): PveChange[] => {
+  const latest = await lastGuests(host, record.at);
+  const uids = await readOtherUids(host, node, latest.values());
+  const changes = [...latest].flatMap(([id, last]): PveChange[] => {
     const path = relativeConfigPath(
       { id, tool: parseGuestConfig(last).settings.has("rootfs") ? "pct" : "qm" },
       node,
     );
-    const is = withStorageIds(last, storages);
+    const is = withoutTakenUid(withStorageIds(last, storages), uids);
     return is === put.get(path) ? [] : [{ path, was: put.get(path), is }];
   });
   const change = { what: "import the latest changes to guests", undo: "nothing" };

@@ -8,6 +8,8 @@ import type { PveChange } from "../../pve/files/write.ts";
 import { parseGuestConfig } from "../../pve/guests/config.ts";
 import { type GuestId, relativeConfigPath } from "../../pve/guests/guest.ts";
 import { withStorageIds } from "../../pve/guests/storage-names.ts";
+import { withoutTakenUid } from "../../pve/guests/taken-uids.ts";
+import { USED_VMIDS, withUsedVmids } from "../../pve/guests/vmids.ts";
 import { importedHostFirewall, isFirewallOn, mergeFirewall, withFirewallNames } from "./firewall-settings.ts";
 import { named, type PlanLines } from "./format.ts";
 import { mergeJobs, oldJobs } from "./jobs.ts";
@@ -51,6 +53,8 @@ interface Joining {
   readonly before?: PveFiles | undefined;
   /** The result of probing the storage servers. Without it, no two private addresses count as the same server. */
   readonly seen?: SeenServers | undefined;
+  /** The uids of the cluster's guests. */
+  readonly uids?: ReadonlySet<string>;
 }
 
 /**
@@ -61,7 +65,7 @@ interface Joining {
 export function mergePve(
   host: PveFiles,
   cluster: PveFiles,
-  { node, members, accounts = new Set(), before, seen }: Joining,
+  { node, members, accounts = new Set(), before, seen, uids = new Set() }: Joining,
 ): Merge {
   const own = sinceLeaving(host, cluster, before);
   const after = new Map<string, string>();
@@ -162,12 +166,15 @@ export function mergePve(
   const withRules: string[] = [];
   for (const { id, tool } of guests) {
     const path = relativeConfigPath({ id, tool }, node);
-    put(path, withStorageIds(mine(path), storages.ids));
+    put(path, withoutTakenUid(withStorageIds(mine(path), storages.ids), uids));
     const rules = own.get(`firewall/${id}.fw`);
     if (rules === undefined) continue;
     put(`firewall/${id}.fw`, withNames(rules));
     if (isFirewallOn(rules)) withRules.push(id);
   }
+  // The host's backups still have its former VMIDs.
+  if (own.has(USED_VMIDS) || cluster.has(USED_VMIDS))
+    put(USED_VMIDS, withUsedVmids(theirs(USED_VMIDS), mine(USED_VMIDS), ...guests.map(({ id }) => id)));
   left.push(...clusterWideSettings(own, cluster));
   if (datacenterOptions(cluster).has("http_proxy") && !datacenterOptions(own).has("http_proxy"))
     holds.push("this host downloads through the cluster's HTTP proxy");

@@ -40,7 +40,7 @@ export function clusterWideSettings(own: PveFiles, cluster: PveFiles): string[] 
 /** The names in each directory of /etc/pve that Proxmox generates, or that another part of the plan accounts for. */
 function expectedNames(node: string): Readonly<Record<string, RegExp>> {
   return {
-    "": /^(?:\.|authkey\.pub|corosync\.conf|(?:ceph|ceph\.conf|firewall|ha|local|lxc|mapping|nodes|openvz|priv|pve-root-ca\.pem|pve-www\.key|qemu-server|sdn|virtual-guest)$)/,
+    "": /^(?:\.|authkey\.pub|corosync\.conf|(?:ceph|ceph\.conf|cluster-id|firewall|ha|local|lxc|mapping|nodes|openvz|priv|pve-root-ca\.pem|pve-www\.key|qemu-server|sdn|virtual-guest)$)/,
     "priv/":
       /^(?:acme|authkey\.key|authorized_keys|ceph|jobs|known_hosts|ldap|lock|metricserver|notifications\.cfg|pve-root-ca\.\w+|realm|storage|zfs)$/,
     "ha/": /^(?:crm_commands|manager_status)$/,

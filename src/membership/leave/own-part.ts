@@ -103,6 +103,8 @@ export function keysOf(node: string): string[] {
 /** Proxmox's files that only a cluster needs. */
 const CLUSTER_ONLY = [
   /^corosync\.conf/,
+  // pmxcfs gives the host a new ID when it starts without one (docs/facts/proxmox.md#cluster-file-system).
+  /^cluster-id$/,
   /^ha\//,
   /^replication\.cfg$/,
   /^priv\/lock\//,

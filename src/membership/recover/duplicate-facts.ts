@@ -13,6 +13,7 @@ import { parseSections, type Section, setting } from "../../pve/files/section-fi
 import { configPath, type GuestId, readConfigFiles } from "../../pve/guests/guest.ts";
 import { parseVolume, renumberVolume, volumesOf } from "../../pve/guests/renumber-config.ts";
 import { isShared, listVolumes, storageOf } from "../../pve/guests/storage.ts";
+import { lowestVmid, NO_VMID_LEFT, readVmidRules } from "../../pve/guests/vmids.ts";
 import { listRunning } from "../../pve/membership.ts";
 import type { PveNode } from "../../pve/nodes.ts";
 import { readStorages } from "../import/guest-facts.ts";
@@ -66,8 +67,9 @@ export async function readDuplicate(cluster: Cluster, vmid: string): Promise<Dup
     ...[...(await readGuestNumbers(node)).keys()].map(Number),
     ...disks.map((id) => parseVolume(id)?.owner),
   ]);
-  let to = from + 1;
-  while (taken.has(to)) to++;
+  const to = lowestVmid(await readVmidRules(node), (id) => taken.has(id), from + 1);
+  if (to === undefined)
+    throw new UserError("E_RENUMBER", `there is no free VMID for the second guest ${from}`, NO_VMID_LEFT);
   return {
     ...guest,
     to,

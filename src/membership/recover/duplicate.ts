@@ -28,6 +28,7 @@ import {
   renumberVolume,
 } from "../../pve/guests/renumber-config.ts";
 import { datasetIn } from "../../pve/guests/storage.ts";
+import { recordVmid } from "../../pve/guests/vmids.ts";
 import { syncDisk } from "../../pve/publish-address.ts";
 import MOVE_DISKS from "../import/move-disks.pl" with { type: "text" };
 import { cannotRenumber, type Duplicate, placeholderFor, readDuplicate } from "./duplicate-facts.ts";
@@ -111,6 +112,7 @@ function restoreSettings(cluster: Cluster, guest: Duplicate): Step {
     title: "restore its replicas, jobs, HA entry, firewall rules and permissions",
     usually: "usually 3 s",
     do: async () => {
+      await recordVmid(node, `${to}`);
       await copyAliases(await cluster.config(), `${from}`, `${to}`);
       const { storages } = await cluster.config();
       for (const volid of guest.volumes) {

@@ -2,6 +2,7 @@ import { throwAll, UserError } from "../../errors.ts";
 import { counted } from "../../format.ts";
 import type { Restart } from "../../model/records/before-join.ts";
 import { startupOf } from "../../pve/guests/config.ts";
+import { lowestVmid, NO_VMID_LEFT, type VmidRules } from "../../pve/guests/vmids.ts";
 import {
   allVolumes,
   type GuestFacts,
@@ -49,7 +50,7 @@ export async function planGuests(
   if (!shell) throw noShell(through);
   const node = own.node.name;
   const others = otherShells(shell, known);
-  const { merge, clashes, numbers, owed } = await planMerge(host, shell, { node, cluster, others });
+  const { merge, clashes, numbers, rules, owed } = await planMerge(host, shell, { node, cluster, others });
   const needed = (own.needed ?? []).map(({ guest }) => guest.id);
   const [facts, obstacles] = await Promise.all([
     clashes.length === 0 ? NO_GUESTS : readGuestFacts(host, node),
@@ -71,7 +72,7 @@ export async function planGuests(
     isOffered || options.renumber ? undefined : clashError(clashes, cluster.name, errors.some(Boolean)),
     ...errors,
   ]);
-  const renumberings = assignFreeVmids(facts, guests, numbers);
+  const renumberings = assignFreeVmids(facts, guests, numbers, rules);
   const newVmid = (id: string) => renumberings.find(({ from }) => `${from}` === id)?.to;
   return {
     merge: { ...merge, holds: [...merge.holds, ...strayVolumes(facts, guests)] },
@@ -89,17 +90,19 @@ export async function planGuests(
 
 const NO_GUESTS: GuestFacts = { guests: [], storages: [], stored: new Map() };
 
-/** Assigns the lowest VMIDs that no guest uses. A volume that is named after one would become that guest's. */
+/** Assigns the lowest VMIDs that are free and allowed. A volume that is named after one would become that guest's. */
 function assignFreeVmids(
   facts: GuestFacts,
   guests: readonly LocalGuest[],
   numbers: ReadonlySet<string>,
+  rules: VmidRules,
 ): Renumbering[] {
   const ids = [...numbers, ...facts.guests.map(({ id }) => id)].map(Number);
   const used = new Set([...ids, ...allVolumes(facts).map(({ owner }) => owner)]);
   return guests.map(({ id, tool }) => {
-    let to = 100;
-    while (used.has(to)) to++;
+    const to = lowestVmid(rules, (one) => used.has(one));
+    if (to === undefined)
+      throw new UserError("E_GUESTS", `the cluster has no free VMID for guest ${id}`, NO_VMID_LEFT);
     used.add(to);
     return { tool, from: Number(id), to };
   });

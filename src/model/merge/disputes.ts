@@ -4,6 +4,7 @@ import { parseState } from "../../host/state-file.ts";
 import { unix } from "../../host/unix-text.ts";
 import { type PveFiles, readPveFile } from "../../pve/files/pve-files.ts";
 import { configPath, findSetup, type GuestSetup, setupOf } from "../../pve/guests/guest.ts";
+import { isSameApartFromMeta } from "../../pve/guests/uid.ts";
 import { listRunning } from "../../pve/membership.ts";
 import type { ClusterConfig } from "../../pve/nodes.ts";
 import { keyPattern } from "../../pve/traits/config-keys.ts";
@@ -51,7 +52,8 @@ export async function findDisputes(
   for (const lost of instancesIn(config, changes.lost).values()) {
     const { id, home, decision } = lost;
     const base = before.get(id);
-    const isUntouched = base?.home === home && base.text === lost.text && knows(base.decision, decision);
+    const isUntouched =
+      base?.home === home && isSameApartFromMeta(base.text, lost.text) && knows(base.decision, decision);
     if (isUntouched || done.has(lost.path) || (await hasConflict(cluster.here, id))) continue;
     const present = stored.find(({ guest }) => guest === id);
     const current = planned.get(id) ?? (await readInstance(config, id, present));
@@ -169,10 +171,12 @@ const NODE_BOUND = unix(new RegExp(`^(?:${keyPattern("nodeBound")}):.*\\n`, "gm"
 /** The winner's configuration with the other side's changes, and whether some of them do not fit. */
 function mergeConfigs(base: Instance, winner: Instance, other: Instance | undefined) {
   const text = withoutTaskLock(winner.text, base.text);
-  if (!other || withoutTaskLock(other.text, base.text) === base.text) return { text, hasConflict: false };
+  if (!other || isSameApartFromMeta(withoutTaskLock(other.text, base.text), base.text))
+    return { text, hasConflict: false };
   if (other.home === winner.home) return mergeFile(winner.path, base.text, other.text, text);
   // A failover adjusts the configuration to its own target.
-  if (!knows(base.decision, other.decision)) return { text, hasConflict: other.text !== text };
+  if (!knows(base.decision, other.decision))
+    return { text, hasConflict: !isSameApartFromMeta(other.text, text) };
   const portable = (one: Instance) => one.text.replace(NODE_BOUND, "");
   const merged = mergeMovedGuest(winner.path, portable(base), portable(other), text);
   const hasOtherHardware = !Bun.deepEquals(base.text.match(NODE_BOUND), other.text.match(NODE_BOUND));

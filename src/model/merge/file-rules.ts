@@ -5,6 +5,7 @@ import { type PveFiles, storageOfSecret } from "../../pve/files/pve-files.ts";
 import { parseSections } from "../../pve/files/section-file.ts";
 import { parseGuestConfig } from "../../pve/guests/config.ts";
 import { isSameGuest } from "../../pve/guests/identity.ts";
+import { isSameApartFromMeta } from "../../pve/guests/uid.ts";
 import { type GuestObstacle, guestObstacles, isWithheld } from "./guests.ts";
 import { mergeFile, mergeMovedGuest } from "./merge-file.ts";
 import { type DiscardedChanges, guestOf, isWrittenByServices, type Present } from "./paths.ts";
@@ -85,7 +86,7 @@ function planGuest(
   const [base, lost] = [changes.base.get(path), changes.lost.get(path)];
   const conflict: FileMerge = { path, lost, apply: (text) => ({ text, why }) };
   if (kind === "duplicate") return [{ ...conflict, references: referencesTo(id, changes.lost) }];
-  if (base === lost) return [];
+  if (isSameApartFromMeta(base, lost)) return [];
   const now = paths.current;
   if (
     !base ||

@@ -1,8 +1,17 @@
 import { unix } from "../../host/unix-text.ts";
 import { parseGuestConfig, volumeRole, volumesOf } from "../../pve/guests/config.ts";
+import { isSameGuest } from "../../pve/guests/identity.ts";
+import { isSameApartFromMeta, uidOf, withMeta } from "../../pve/guests/uid.ts";
 import { keyIs } from "../../pve/traits/config-keys.ts";
 import { blocksOf, linesOf, mergeBlocks, mergeSettings, settingKey } from "./lines.ts";
-import { existsInAll, keepCurrent, mapVersions, type TextMerge } from "./three-way.ts";
+import {
+  existsInAll,
+  keepCurrent,
+  mapVersions,
+  mergeValue,
+  type TextMerge,
+  type Versions,
+} from "./three-way.ts";
 
 /** Merges a guest's settings by key, and its snapshots by name. */
 export const mergeGuestConfig: TextMerge = (texts, onConflict) => {
@@ -42,6 +51,24 @@ function isConsistent(text: string): boolean {
   const disks = volumesOf(config).flatMap(({ volid, isCdrom }) => (isCdrom ? [] : volid));
   const parents = [config.settings, ...config.sections.values()].flatMap((one) => one.get("parent") ?? []);
   return new Set(disks).size === disks.length && parents.every((name) => config.sections.has(name));
+}
+
+/**
+ * The versions of a guest's configuration with the same uid in each, so that one which Proxmox has assigned or dropped
+ * during the split is no change to merge. If both sides have assigned one, that of `current` stays.
+ */
+export function withOneUid(texts: Versions<string | undefined>): Versions<string | undefined> {
+  if (!texts.lost || !texts.current) {
+    const remaining = texts.lost ?? texts.current;
+    return isSameApartFromMeta(texts.base, remaining) ? { ...texts, base: remaining } : texts;
+  }
+  const configs = mapVersions(texts, (text) => parseGuestConfig(text ?? ""));
+  const metas = mapVersions(configs, (one) => uidOf(one) && one.settings.get("meta"));
+  const { base, lost = base, current = base } = metas;
+  const meta = mergeValue({ base, lost, current }, () => current);
+  const areAssigned = base === undefined && lost !== undefined && current !== undefined;
+  if (meta === undefined || !(areAssigned || isSameGuest(configs.lost, configs.current))) return texts;
+  return mapVersions(texts, (text) => text && withMeta(text, meta));
 }
 
 /**

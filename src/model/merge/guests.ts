@@ -2,6 +2,7 @@
 
 import { parseGuestConfig } from "../../pve/guests/config.ts";
 import { isSameGuest } from "../../pve/guests/identity.ts";
+import { isSameApartFromMeta } from "../../pve/guests/uid.ts";
 import { type DiscardedChanges, guestOf, guestPaths, type Present } from "./paths.ts";
 import { mapVersions, type Versions } from "./three-way.ts";
 
@@ -50,7 +51,7 @@ function obstacleTo(
     return { kind: "absent", why: "one side deleted it, and the other changed it" };
   }
   const text = present.files.get(current) ?? "";
-  const isUntouched = wasOnSide && text === changes.base.get(current);
+  const isUntouched = wasOnSide && isSameApartFromMeta(text, changes.base.get(current));
   if (lost === undefined)
     return isUntouched
       ? undefined

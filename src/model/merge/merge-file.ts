@@ -1,5 +1,6 @@
+import { USED_VMIDS, withUsedVmids } from "../../pve/guests/vmids.ts";
 import { FILES } from "../registry/registry.ts";
-import { mergeGuestConfig, withoutData, withoutTaskLock } from "./guest-config.ts";
+import { mergeGuestConfig, withOneUid, withoutData, withoutTaskLock } from "./guest-config.ts";
 import {
   mergeAuthorizedKeys,
   mergeFirewall,
@@ -35,11 +36,9 @@ export function mergeFile(
   current: string | undefined,
 ): MergedFile {
   const isGuest = guestOf(path) !== undefined;
-  const texts = {
-    base,
-    lost: isGuest && lost && lost !== current ? withoutTaskLock(lost, base) : lost,
-    current,
-  };
+  const texts = isGuest
+    ? withOneUid({ base, lost: lost && lost !== current ? withoutTaskLock(lost, base) : lost, current })
+    : { base, lost, current };
   const entries = new Set<string>();
   const onConflict = (entry: string) => entries.add(entry);
   const text = mergeValue(texts, () => {
@@ -85,4 +84,5 @@ const FORMATS: readonly (readonly [RegExp, TextMerge])[] = [
   [/^priv\/known_hosts$/, mergeLineSets],
   [/^(?:datacenter\.cfg|vzdump\.conf|nodes\/[^/]+\/config)$/, mergeSettings],
   [/\.fw$/, mergeFirewall],
+  [new RegExp(`^${USED_VMIDS}$`), ({ lost, current }) => withUsedVmids(current, lost)],
 ];

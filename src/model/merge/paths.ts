@@ -55,6 +55,8 @@ export function isWrittenByServices(path: string): boolean {
 const WRITTEN_BY_SERVICES = [
   // pmxcfs generates the hidden files, and the links to the directory of the local node.
   /^\.|^(?:local|qemu-server|lxc|openvz)(?:\/|$)/,
+  // It also gives a cluster its ID, possibly on each side of a split.
+  /^cluster-id$/,
   /lrm_status|^priv\/lock\/|^ha\/(?:manager_status|crm_commands)|^tailmox-ha-disarmed$/,
   // These record the splits themselves (src/model/splits).
   /^priv\/tailmox-period-|^tailmox-(?:decisions|put-back)\.json$/,

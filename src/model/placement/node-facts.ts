@@ -18,6 +18,8 @@ export interface NodeFacts extends StorageFacts {
   readonly memoryUse: ReadonlyMap<string, number>;
   /** The major version of Proxmox VE. */
   readonly release: number | undefined;
+  /** The version of pve-manager. */
+  readonly version?: string | undefined;
   /** Whether the service of `tailmox network` is running. */
   readonly servesNetwork: boolean | undefined;
   /** By path, or by the id of a volume on a directory storage. Nothing is known about a name that is not in it. */
@@ -101,6 +103,7 @@ export function parseNodeFacts(name: string, answers: ReadonlyMap<string, Answer
     hardware: parseHardware(output("nodeHardware") ?? ""),
     memoryUse: new Map(memoryUse),
     release: Number(/\t(\d+)/.exec(output("nodeRelease") ?? "")?.[1]) || undefined,
+    version: /\t(\d+(?:\.\d+)+)/.exec(output("nodeRelease") ?? "")?.[1],
     servesNetwork: unitState ? unitState === "active" : undefined,
     files: new Map(files),
     ...parseStorageFacts(answers),

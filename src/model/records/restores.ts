@@ -72,6 +72,6 @@ export const RESTORES_STATE: StateFile<Restores> = {
   schema: restoresJson,
   records: "unfinished restores from backups, and how long the last ones took",
   fix:
-    `run mv ${RESTORES_FILE} /root/. Then delete the guests and disks with VMIDs from 999998000 up, ` +
+    `run mv ${RESTORES_FILE} /root/. Then delete the guests and disks with the spare VMIDs that it names (usually from 999998000 up), ` +
     "and restore a guest that has no disks by hand",
 };

@@ -5,13 +5,19 @@ import { isCloudInit, isImage, type Settings, volumesOf } from "../../pve/guests
 import { withSettings } from "../../pve/guests/edit-config.ts";
 import { withNewGeneration } from "../../pve/guests/generation.ts";
 import type { GuestSetup } from "../../pve/guests/guest.ts";
+import { withoutUid } from "../../pve/guests/uid.ts";
 import { keyIs, volumeRole } from "../../pve/traits/config-keys.ts";
 import { guestOfDisk, isCloudInitName, TEST_INFIX } from "../../storage/volume-names.ts";
 
 const TAG = "tailmox-rehearsal";
 
+/** The clone of a backup has this tag too, but its disks have ordinary names. */
+export function hasCloneTag({ settings }: Pick<GuestSetup, "settings">): boolean {
+  return settings.get("tags") === TAG;
+}
+
 export function isClone({ id, settings }: GuestSetup): boolean {
-  if (settings.get("tags") !== TAG) return false;
+  if (!hasCloneTag({ settings })) return false;
   const own = volumesOf({ settings }).filter((volume) => !volume.isCdrom && !isImage(volume));
   return own.every(({ volid }) => volid.includes(`-${id}${TEST_INFIX}`));
 }
@@ -65,7 +71,7 @@ export function cloneConfig(
   if (bootable?.length) settings.set("boot", `order=${bootable.join(";")}`);
   else if (bootable) settings.delete("boot");
   if (guest.tool === "qm") settings.set("name", `rehearsal-of-${guest.id}`);
-  return { text: withNewGeneration(withSettings("", settings.set("tags", TAG))), untried };
+  return { text: withoutUid(withNewGeneration(withSettings("", settings.set("tags", TAG)))), untried };
 }
 
 /** An empty drive, a serial socket, or a USB port for SPICE. */

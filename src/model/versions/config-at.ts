@@ -10,6 +10,7 @@ import {
   volumesOf,
 } from "../../pve/guests/config.ts";
 import { withOnlySettings, withSettings } from "../../pve/guests/edit-config.ts";
+import { metaWithUidOf, withMeta } from "../../pve/guests/uid.ts";
 import { keyIs } from "../../pve/traits/config-keys.ts";
 import { withChanges } from "../records/adjustments.ts";
 
@@ -53,6 +54,7 @@ export function withStoredSettings(text: string, stored: string | undefined): st
  * - the cards that both have, because their bridges and addresses fit the node on which the guest is now;
  * - the tags, which hold the owner's choices for tailmox;
  * - "Start at boot", so that a guest that is meant to be off stays off;
+ * - the uid, as in Proxmox's rollback;
  * - the keys in `adjusted`, which a failover has fitted to that node.
  *
  * A disk that the point lacks becomes an unused disk, as in Proxmox's rollback.
@@ -80,7 +82,7 @@ export function configAt(
     while (settings.has(`unused${number}`)) number += 1;
     settings.set(`unused${number}`, volid);
   }
-  return withOnlySettings(then, settings);
+  return withMeta(withOnlySettings(then, settings), metaWithUidOf(settings, now.settings));
 }
 
 function sharedCards(then: Settings, now: Settings): string[] {

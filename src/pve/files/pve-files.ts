@@ -33,7 +33,7 @@ function ownPaths(node: string): string[] {
     ...["datacenter.cfg", "domains.cfg", "jobs.cfg", "notifications.cfg", "replication.cfg", "status.cfg"],
     ...["storage.cfg", "user.cfg", "ha/resources.cfg", "virtual-guest/cpu-models.conf", "vzdump.cron"],
     ...["priv/shadow.cfg", "priv/token.cfg", "priv/tfa.cfg", "priv/*/"],
-    ...["firewall/", "mapping/", "sdn/", "sdn/firewall/"],
+    ...["firewall/", "mapping/", "sdn/", "sdn/firewall/", "virtual-guest/used-guest-ids"],
     ...["qemu-server/", "lxc/", "config", "host.fw", "pveproxy-ssl.pem", "pveproxy-ssl.key"].map(
       (name) => `nodes/${node}/${name}`,
     ),

@@ -185,7 +185,9 @@ function lockOf(path: string): string {
   if (/^nodes\/[^/]+\/host\.fw$/.test(path)) return `firewall-host-${path.split("/")[1]}`;
   if (path === "tailmox-upgrade.json") return "tailmox-upgrade";
   if (/^(?:ha|sdn)\//.test(path)) return `domain-${path.split("/")[0]}`;
-  const isShared = /\.(cfg|conf)$|^tailmox-|^priv\/tailmox-secrets/.test(path) && !path.startsWith("nodes/");
+  const isShared =
+    /\.(cfg|conf)$|^tailmox-|^priv\/tailmox-secrets|\/used-guest-ids$/.test(path) &&
+    !path.startsWith("nodes/");
   return isShared ? `file-${path.replace(unix(/[./\s]/g), "_")}` : "-";
 }
 

@@ -16,6 +16,7 @@ import {
 import { addThinStorage, thinPoolOf } from "../thin-pools.ts";
 import { type Call, Exit, type Process, type Program, type SimNode, type World } from "../world.ts";
 import { giveWay } from "./give-way.ts";
+import { reserveForRestore } from "./guest-identity.ts";
 import { editConfig, inTask } from "./guest-tasks.ts";
 import { assertUnlocked, beginTask, disksOn, TASKS } from "./guests.ts";
 import { assertOnline } from "./network-storages.ts";
@@ -128,6 +129,7 @@ async function restore(call: Call, volid: string, id: string): Promise<string> {
   const path = `/etc/pve/nodes/${node.name}/${backup.isVm ? "qemu-server" : "lxc"}/${id}.conf`;
   if (node.db.guests.has(id) && !(optionOf(args, "force") && node.read(path) !== undefined))
     throw new Exit(`VM ${id} already exists`, 255);
+  const withUid = reserveForRestore(node, id, backup.config);
   const type = backup.isVm ? "qmrestore" : "vzrestore";
   const endTask = beginTask(call, type, id);
   const before = node.read(path) ?? "";
@@ -152,7 +154,7 @@ async function restore(call: Call, volid: string, id: string): Promise<string> {
   );
   if (backup.firewall !== undefined) node.write(`/etc/pve/firewall/${id}.fw`, backup.firewall);
   const storage = optionOf(args, "storage") ?? "";
-  const config = backup.config.replace(DISK_LINE, (line, key, old, rest) => {
+  const config = withUid(backup.config).replace(DISK_LINE, (line, key, old, rest) => {
     if (!isSimulated(node, old)) return line;
     const isCloudInit = old.endsWith("cloudinit");
     if (backup.isVm && !backup.disks.has(key) && !isCloudInit)

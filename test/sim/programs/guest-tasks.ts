@@ -3,6 +3,7 @@ import { withSettings } from "../../../src/pve/guests/edit-config.ts";
 import { allocate, findVolume, freeVolume, nextVolid, openVolume, placeOf } from "../storages.ts";
 import { type Call, Exit, type SimNode, type Volume, type World } from "../world.ts";
 import { giveWay } from "./give-way.ts";
+import { writeConfig } from "./guest-identity.ts";
 import { beginTask, configOn } from "./guests.ts";
 
 /* What the simulated tasks of Proxmox have in common: the task list, the configuration, and the storages. */
@@ -16,7 +17,7 @@ export const parsedOn = (node: SimNode, id: string) => parseGuestConfig(configOn
 /** Changes the current settings with one write. */
 export function editConfig(node: SimNode, id: string, changes: Record<string, string | undefined>): void {
   const { path, text } = configOn(node, id);
-  node.write(path, withSettings(text, new Map(Object.entries(changes))));
+  writeConfig(node, path, withSettings(text, new Map(Object.entries(changes))));
 }
 
 /** The ID that the guest's next disk on that storage gets. */

@@ -7,6 +7,7 @@ import { copyThinDisks } from "../thin-migration.ts";
 import { isLv } from "../thin-pools.ts";
 import { type Call, Exit, type Program, type SimNode, type Volume } from "../world.ts";
 import { giveWay } from "./give-way.ts";
+import { assertKeepsIdentity, writeConfig } from "./guest-identity.ts";
 import {
   datasetsOf,
   handOverJobs,
@@ -46,7 +47,7 @@ export function setOption(node: SimNode, id: string, key: string, value: string 
   const others = [current.replace(new RegExp(`^${key}:.*\n`, "m"), ""), ...snapshots]
     .join("")
     .replace(/\n\[(?:PENDING|pve:pending)\]\n(?=\n|$)/, "");
-  node.write(path, value === null ? others : `${key}: ${value}\n${others}`);
+  writeConfig(node, path, value === null ? others : `${key}: ${value}\n${others}`);
 }
 
 /** The disks that a guest would open on this node. Its system disk comes first, wherever the configuration names it. */
@@ -166,6 +167,7 @@ export async function migrateGuest(
         throw new Exit("migration aborted", 255);
     };
     assertConnected();
+    assertKeepsIdentity(source, id, target);
     const started = source.world.seconds;
     const isRunning = source.running.has(id);
     const job = jobsOf(source.db, id)

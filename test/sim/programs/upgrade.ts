@@ -1,4 +1,5 @@
 import { Exit, type Program, type SimNode } from "../world.ts";
+import { setVersion } from "./guest-identity.ts";
 import { TASKS } from "./guests.ts";
 import { freezeServices } from "./ha.ts";
 import { changePackages, shutDownGuests } from "./no-quorum.ts";
@@ -61,6 +62,8 @@ const apt = () => ({ state: "inactive" });
 export const lan = () => ({ route: [] as object[], neigh: [] as object[] });
 
 function install(node: SimNode): void {
+  const manager = /^Inst pve-manager \S+ \((\d+\.\S+)/m.exec(node.read(PENDING) ?? "")?.[1];
+  if (manager) setVersion(node, manager);
   if (node.read(PENDING)?.includes("-kernel-")) {
     node.write(`/boot/vmlinuz-${NEW_KERNEL}`, "");
     node.write(REBOOT_REQUIRED, `${node.read(REBOOT_REQUIRED) ?? ""}vmlinuz-${NEW_KERNEL}\n`);

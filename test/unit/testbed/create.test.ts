@@ -163,3 +163,12 @@ test.each([
   await create(fake, { acceptNoNested: true, nodes: 1 });
   expect(fake.vms.get(201)?.conf.cpu).toBe(wanted);
 });
+
+test("VMIDs follow the datacenter's rules, and one that Proxmox would refuse is refused in the plan", async () => {
+  const fake = fakeProxmox();
+  fake.files.set("/etc/pve/datacenter.cfg", "next-id: enforce=1,lower=300,unique=1\n");
+  fake.files.set("/etc/pve/virtual-guest/used-guest-ids", "300\n302\n");
+  expect(await create(fake).catch((error: unknown) => error)).toMatchObject({ code: "E_TESTBED_VMID" });
+  const { nodes } = await create(fake, { vmid: undefined, dryRun: true });
+  expect(nodes.map(({ vmid }) => vmid)).toEqual([301, 303]);
+});

@@ -2,6 +2,7 @@
 
 import { hasIndependentSnapshots } from "../../../model/disks/names.ts";
 import { moveAdvice, moveToThinAdvice } from "../../../model/protection-plan/move-advice.ts";
+import { hasCloneTag } from "../../../model/versions/clone-config.ts";
 import { hasTag, isImage, isReplicated, isSet, systemDiskOf, volumesOf } from "../../../pve/guests/config.ts";
 import type { GuestSetup } from "../../../pve/guests/guest.ts";
 import { type GuestSnapshot, NO_POINTS_TAG } from "../../../pve/guests/snapshots.ts";
@@ -10,13 +11,14 @@ import type { ClusterConfig } from "../../../pve/nodes.ts";
 import { jobsOf } from "../../../pve/replication/jobs.ts";
 import { isThin } from "../../../storage/volume-names.ts";
 
-/** The spare guests of restores from backups and the clones of test failovers have the VMIDs from here on. */
+/** The spare guests of restores from backups and the clones of test failovers usually have the VMIDs from here on. */
 const FIRST_TEMPORARY_VMID = 999_998_000;
 
 /** Whether the owner expects points of this guest. `whyNoPoints` says whether it can have them. */
 export function wantsPoints(guest: GuestSetup): boolean {
   return (
     Number(guest.id) < FIRST_TEMPORARY_VMID &&
+    !hasCloneTag(guest) &&
     !isSet(guest, "template") &&
     !hasTag(guest, NO_POINTS_TAG) &&
     attachedTo(guest).length > 0

@@ -85,3 +85,8 @@ describe("a host that leaves its cluster and joins it again", () => {
     }
   });
 });
+
+test("a host that leaves loses the cluster's ID, and keeps the list of used VMIDs", () => {
+  const used = ["virtual-guest/used-guest-ids", "100-105\n"] as const;
+  expect([...leave(new Map([["cluster-id", "abc\n"], used])).own]).toEqual([[...used]]);
+});

@@ -203,6 +203,16 @@ describe("a VMID that both sides have given away", () => {
       }),
   );
 
+  test("gives way to one that the datacenter's rules allow, which is then listed as used", () =>
+    simulate({}, async (sim) => {
+      await createTwice(sim);
+      const node = sim.node("pve1");
+      node.write("/etc/pve/datacenter.cfg", "next-id: enforce=1,unique=1,upper=107\n");
+      node.write("/etc/pve/virtual-guest/used-guest-ids", "100\n105-106\n");
+      expect(await sim.run("pve1", renumber)).toMatchObject({ to: 101 });
+      expect(node.read("/etc/pve/virtual-guest/used-guest-ids")).toBe("100-101\n105-106\n");
+    }));
+
   test("is not renumbered while it stays up, or while another guest uses its disk", () =>
     simulate({}, async (sim) => {
       const write = await createTwice(sim);

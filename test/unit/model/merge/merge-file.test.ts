@@ -261,3 +261,44 @@ test("a state file is merged by record, also if one side has deleted it with its
   expect(merge("tailmox-snippets.json", file("1"), file("2"), file("1", "3")).text).toBe(file("3", "2"));
   expectEitherWay("tailmox-snippets.json", file("1"), undefined, file("1", "2"), file("2"));
 });
+
+test("the VMIDs that either side has used are all listed", () => {
+  const path = "virtual-guest/used-guest-ids";
+  expectEitherWay(path, "100\n", "100-101\n", "100\n102\n200\n", "100-102\n200\n");
+  expect(merge(path, undefined, "101\n", "102\n")).toMatchObject({ text: "101-102\n", hasConflict: false });
+});
+
+describe("a guest's uid", () => {
+  const PATH = "nodes/pve1/lxc/100.conf";
+  const config = (uid: string, rest = "") =>
+    `hostname: one\n${uid && `meta: rtime=1,uid=${uid.repeat(20)}\n`}net0: hwaddr=BC:24:11:00:00:01\n${rest}`;
+
+  test.each([
+    [
+      "both sides have assigned one",
+      config(""),
+      config("a", "swap: 1\n"),
+      config("b"),
+      config("b", "swap: 1\n"),
+    ],
+    ["one side has assigned it", config(""), config("a"), config("", "swap: 1\n"), config("a", "swap: 1\n")],
+    [
+      "an older node has dropped it",
+      config("a"),
+      config("", "swap: 1\n"),
+      config("a"),
+      config("a", "swap: 1\n"),
+    ],
+    ["the other side has deleted the guest", config(""), config("a"), undefined, undefined],
+    ["the discarded side has deleted the guest", config(""), undefined, config("a"), undefined],
+  ])("is no conflict if %s", (_, base, lost, current, text) => {
+    expect(merge(PATH, base, lost, current)).toMatchObject({ text, hasConflict: false });
+  });
+
+  test("does not pass to another guest with the same VMID", () => {
+    expect(merge(PATH, undefined, config("a"), "hostname: other\n")).toMatchObject({
+      text: "hostname: other\n",
+      hasConflict: true,
+    });
+  });
+});
