@@ -8,7 +8,10 @@ export function mechanismsPage(): string {
   const rows = (Object.keys(ACTIVITIES) as Activity["kind"][]).map((kind) => {
     const named = (verdict: Verdict) =>
       OPERATIONS.filter((one) => verdictFor(one, kind) === verdict).map((one) => NAMES[one]);
-    const refused = [...named("refused"), ...named("not to that node").map((name) => `${name} to that node`)];
+    const refused = [
+      ...named("refused"),
+      ...named("not to that node").map((name) => `${name} ${name === NAMES.remove ? "on" : "to"} that node`),
+    ];
     return `| ${[[ACTIVITIES[kind]], refused, named("waits"), named("takes over")].map((cell) => cell.join(", ") || "-").join(" | ")} |\n`;
   });
   const page = readFileSync(join(import.meta.dir, "../docs/mechanisms.md"), "utf8");
@@ -23,6 +26,9 @@ const NAMES: Record<Operation, string> = {
   inspect: "using saved data",
   forget: "`--keep-settings`",
   replicate: "`replicate`",
+  stop: "`--remove --keep`",
+  remove: "deleting a replica",
+  leave: "`leave`",
   reboot: "upgrade's reboot",
   save: "saving changes",
   sync: "initial sync",

@@ -1,10 +1,14 @@
+import { obstacleOf, throwAll } from "../../errors.ts";
 import { size } from "../../format.ts";
 import type { Plan, Step } from "../../host/step.ts";
+import { findHindrance } from "../../model/activity/read.ts";
+import { refuseFor } from "../../model/activity/rules.ts";
 import type { Cluster } from "../../model/cluster.ts";
 import { driver } from "../../model/disks/disks.ts";
 import { type Removal, union } from "../../model/disks/replicas.ts";
 import { readReplicatedGuest } from "../../model/disks/replicated-guest.ts";
 import type { InitialSync } from "../../model/records/initial-syncs.ts";
+import { findSetup } from "../../pve/guests/guest.ts";
 import { addressOf, type ClusterConfig, ownerOf, readClusterConfig } from "../../pve/nodes.ts";
 import { findJob, isSameReplica, kindOfJob } from "../../pve/replication/jobs.ts";
 import { acceptLoss, acceptSteps } from "./auto/accept.ts";
@@ -36,6 +40,8 @@ async function planStops(
 ): Promise<Plan> {
   const removals = await findRemovals(cluster, config, { guests, target, keep });
   const running = removals.filter(({ queued, job }) => queued || job);
+  const checks = (keep ? running : removals).map((one) => obstacleOf(() => assertMayBegin(config, one)));
+  throwAll(await Promise.all(checks));
   if (keep) {
     const note =
       `The replica stays on ${target}, but is no longer updated. ` +
@@ -116,6 +122,16 @@ async function findRemovals(
   return removals;
 }
 
+/** An initial sync may have outlived its guest. */
+async function assertMayBegin(
+  config: ClusterConfig,
+  { guest: id, target, source, keep }: Removal,
+): Promise<void> {
+  const guest = (await findSetup(config, id)) ?? { id };
+  const busy = await findHindrance(config, keep ? "stop" : "remove", guest, { home: source, target });
+  refuseFor(busy, "E_COPY_GUEST", `the replication of guest ${id} cannot be removed now`);
+}
+
 function stopStep(
   cluster: Cluster,
   removal: Removal,
@@ -142,6 +158,8 @@ function stopStep(
     title: `stop replicating guest ${guest} to ${target}${job ? ` (job ${job})` : ""}${titleSuffix}`,
     usually: "usually 10 s",
     do: async () => {
+      // The question may have been open for hours.
+      await assertMayBegin(await cluster.config(), removal);
       if (!queued) return (await end()).result;
       let result = "";
       await editQueue(source, async (queue) => {

@@ -1,9 +1,12 @@
-import { throwAll, UserError } from "../../errors.ts";
+import { obstacleOf, throwAll, UserError } from "../../errors.ts";
 import { formatGuests } from "../../format.ts";
 import { backupPath, type Host } from "../../host/host.ts";
 import { readState } from "../../host/state-file.ts";
 import { applySteps } from "../../host/step.ts";
 import { agreed, type Consent, type Ui } from "../../host/ui.ts";
+import { activitiesOf } from "../../model/activity/activity.ts";
+import { readActivityFacts } from "../../model/activity/read.ts";
+import { hindranceTo, refuseFor } from "../../model/activity/rules.ts";
 import type { Cluster } from "../../model/cluster.ts";
 import { assertSameNodes } from "../../model/membership.ts";
 import { failoversWith } from "../../model/records/failover-file.ts";
@@ -15,6 +18,8 @@ import { SET_ASIDE_STATE } from "../../model/records/set-aside.ts";
 import { withShownLock } from "../../model/shown-lock.ts";
 import { onlineNodes } from "../../model/splits/online.ts";
 import { readGuestNumbers } from "../../pve/files/pve-files.ts";
+import { readClusterConfig } from "../../pve/nodes.ts";
+import { jobsOf } from "../../pve/replication/jobs.ts";
 import { type ClusterStatus, sameName } from "../../pve/types.ts";
 import { isListed } from "../remove/forget-node.ts";
 import { type Contact, connectAll, findContact, type NoContact, readLeaveFacts } from "./facts.ts";
@@ -101,6 +106,7 @@ async function contactFor(
       ...held.map((hold) => mayHaveData(leaving.node, hold)),
       ...(owners ? await undecidedGuests(cluster, leaving.node, owners) : []),
       ...(owners ? await unfinishedHandovers(found, leaving.node, [...owners.keys()]) : []),
+      ...(owners ? await busyGuests(found.host, leaving.node) : []),
       acceptRisks.includes("away") ? undefined : othersOffline(found.status, leaving.node),
     ]);
     return found;
@@ -159,6 +165,22 @@ async function unfinishedHandovers(
       fix: `unless it is still in progress: tailmox migrate ${guest} ${to}`,
     });
   });
+}
+
+/** Leaving deletes this node's records and replicas, without which a restore could not be finished. */
+async function busyGuests(contact: Host, node: string): Promise<(UserError | undefined)[]> {
+  const config = await readClusterConfig(contact);
+  const replicated = jobsOf(config).flatMap(({ guest, target }) => (target === node ? guest : []));
+  const ids = [...config.homes].flatMap(([id, home]) => (home === node || replicated.includes(id) ? id : []));
+  const facts = await readActivityFacts(config, "leave", ids);
+  const refusals = ids.map((id) =>
+    obstacleOf(() => {
+      const busy = hindranceTo("leave", { id }, activitiesOf(facts, { id }));
+      refuseFor(busy, "E_COPY_IN_THE_WAY", `${node} cannot leave while guest ${id} is busy`);
+    }),
+  );
+  // A damaged file gives every guest the same error.
+  return [...new Set(await Promise.all(refusals))];
 }
 
 function othersOffline({ members }: ClusterStatus, node: string): UserError | undefined {

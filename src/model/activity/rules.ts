@@ -12,6 +12,9 @@ export const OPERATIONS = [
   "inspect", // Mounting or deleting saved data.
   "forget", // Giving up the settings from before a failover.
   "replicate",
+  "stop", // Ending replication, and keeping the replica.
+  "remove", // Ending it, and deleting the replica.
+  "leave", // The node of the guest or of its replica leaves the cluster.
   "reboot", // The upgrade shuts a running guest down.
   "save", // Saving unreplicated data, and resuming replication.
   "sync", // A step of an initial sync.
@@ -31,35 +34,37 @@ type Row<Columns = typeof OPERATIONS> = { readonly [column in keyof Columns]: Ve
 
 // biome-ignore format: The columns are aligned.
 export const RULES: Readonly<Record<Activity["kind"], Row>> = {
-  //                    failover migrate undo  restore inspect forget replicate reboot save  sync  auto  points test  rewire
+  //                    failover migrate undo  restore inspect forget replicate stop remove leave reboot save  sync  auto  points test  rewire
   // What gets a guest running and reachable after an outage, or saves its data, must not depend on a damaged file.
-  unknown:             [_,       NO,     NO,   NO,     NO,     NO,    NO,       NO,    _,    WAIT, WAIT, WAIT,  WAIT, _   ],
-  "preparing restore": [OVER,    OVER,   OVER, OVER,   _,      _,     _,        _,     _,    _,    _,    WAIT,  _,    _   ],
-  "preparing undo":    [OVER,    OVER,   OVER, NO,     _,      _,     _,        _,     _,    _,    _,    WAIT,  _,    _   ],
+  unknown:             [_,       NO,     NO,   NO,     NO,     NO,    NO,       NO,  NO,    NO,   NO,    _,    WAIT, WAIT, WAIT,  WAIT, _   ],
+  // The point may be coming from a replica.
+  "preparing restore": [OVER,    OVER,   OVER, OVER,   _,      _,     _,        _,   NO,    _,    _,     _,    _,    _,    WAIT,  _,    _   ],
+  "preparing undo":    [OVER,    OVER,   OVER, NO,     _,      _,     _,        _,   NO,    _,    _,     _,    _,    _,    WAIT,  _,    _   ],
   // The disks may be from different times.
-  exchanging:          [OVER,    NO,     NO,   NO,     NO,     NO,    NO,       NO,    WAIT, WAIT, WAIT, WAIT,  WAIT, WAIT],
+  exchanging:          [OVER,    NO,     NO,   NO,     NO,     NO,    NO,       NO,  NO,    NO,   NO,    WAIT, WAIT, WAIT, WAIT,  WAIT, WAIT],
   // After a migration, nothing would start the guest again or return it to HA.
-  restarting:          [OVER,    NO,     NO,   NO,     _,      _,     _,        _,     _,    _,    _,    WAIT,  _,    _   ],
-  finishing:           [OVER,    OVER,   OVER, NO,     _,      _,     _,        _,     _,    _,    _,    WAIT,  _,    _   ],
-  "lending a point":   [_,       _,      _,    NO,     NO,     _,     _,        _,     _,    _,    _,    WAIT,  _,    _   ],
+  restarting:          [OVER,    NO,     NO,   NO,     _,      _,     _,        NO,  NO,    NO,   _,     _,    _,    _,    WAIT,  _,    _   ],
+  finishing:           [OVER,    OVER,   OVER, NO,     _,      _,     _,        _,   NO,    _,    _,     _,    _,    _,    WAIT,  _,    _   ],
+  "lending a point":   [_,       _,      _,    NO,     NO,     _,     _,        _,   NO,    NO,   _,     _,    _,    _,    WAIT,  _,    _   ],
   // Whatever is sent to the failed node would overwrite its unreplicated data.
-  "failing over":      [OVER,    NODE,   NO,   NO,     _,      NO,    _,        _,     _,    NODE, WAIT, _,     WAIT, _   ],
-  "awaiting node":     [_,       NODE,   NO,   _,      _,      _,     _,        _,     _,    NODE, WAIT, _,     WAIT, _   ],
-  saving:              [_,       NO,     NO,   NO,     _,      _,     _,        _,     _,    NODE, WAIT, _,     WAIT, _   ],
-  comparing:           [_,       _,      _,    _,      _,      _,     _,        _,     _,    _,    WAIT, _,     _,    _   ],
-  migrating:           [OVER,    OVER,   OVER, _,      _,      _,     _,        _,     _,    _,    WAIT, _,     _,    _   ],
-  syncing:             [_,       _,      _,    NO,     _,      _,     _,        _,     _,    _,    _,    _,     _,    _   ],
-  upgrading:           [_,       _,      _,    _,      _,      _,     _,        _,     _,    _,    WAIT, _,     WAIT, _   ],
-  "moving in HA":      [_,       _,      NO,   NO,     _,      _,     _,        _,     _,    _,    _,    _,     _,    WAIT],
+  "failing over":      [OVER,    NODE,   NO,   NO,     _,      NO,    _,        _,   NODE,  _,    _,     _,    NODE, WAIT, _,     WAIT, _   ],
+  "awaiting node":     [_,       NODE,   NO,   _,      _,      _,     _,        _,   NODE,  _,    _,     _,    NODE, WAIT, _,     WAIT, _   ],
+  saving:              [_,       NO,     NO,   NO,     _,      _,     _,        _,   NODE,  _,    _,     _,    NODE, WAIT, _,     WAIT, _   ],
+  comparing:           [_,       _,      _,    _,      _,      _,     _,        _,   _,     _,    _,     _,    _,    WAIT, _,     _,    _   ],
+  migrating:           [OVER,    OVER,   OVER, _,      _,      _,     _,        _,   _,     _,    _,     _,    _,    WAIT, _,     _,    _   ],
+  syncing:             [_,       _,      _,    NO,     _,      _,     _,        _,   _,     _,    _,     _,    _,    _,    _,     _,    _   ],
+  upgrading:           [_,       _,      _,    _,      _,      _,     _,        _,   _,     _,    _,     _,    _,    WAIT, _,     WAIT, _   ],
+  "moving in HA":      [_,       _,      NO,   NO,     _,      _,     _,        NO,  NO,    _,    _,     _,    _,    _,    _,     _,    WAIT],
   // A new snapshot or stream could make the task fail.
-  "in a task":         [_,       _,      _,    _,      _,      _,     _,        _,     _,    WAIT, _,    _,     _,    _   ],
+  "in a task":         [_,       _,      _,    _,      _,      _,     _,        _,   NO,    _,    _,     _,    WAIT, _,    _,     _,    _   ],
   // A hibernated VM keeps its lock for as long as it sleeps, and no task is at work on it.
-  hibernated:          [_,       NO,     NO,   NO,     _,      _,     _,        _,     _,    _,    _,    _,     _,    _   ],
+  hibernated:          [_,       NO,     NO,   NO,     _,      _,     _,        _,   _,     _,    _,     _,    _,    _,    _,     _,    _   ],
   // A migration and a rollback delete snapshots of the replica, which the clone of a test prevents.
-  rewriting:           [OVER,    NO,     NO,   NO,     _,      _,     _,        NO,    _,    _,    WAIT, WAIT,  WAIT, WAIT],
-  snapshotting:        [OVER,    NO,     NO,   NO,     _,      _,     _,        NO,    _,    _,    WAIT, WAIT,  _,    WAIT],
-  locked:              [OVER,    NO,     NO,   NO,     _,      _,     _,        NO,    _,    _,    WAIT, WAIT,  _,    _   ],
-  incomplete:          [NO,      NO,     NO,   NO,     _,      _,     _,        NO,    _,    WAIT, WAIT, WAIT,  WAIT, WAIT],
+  rewriting:           [OVER,    NO,     NO,   NO,     _,      _,     _,        NO,  NO,    _,    NO,    _,    _,    WAIT, WAIT,  WAIT, WAIT],
+  snapshotting:        [OVER,    NO,     NO,   NO,     _,      _,     _,        _,   _,     _,    NO,    _,    _,    WAIT, WAIT,  _,    WAIT],
+  locked:              [OVER,    NO,     NO,   NO,     _,      _,     _,        _,   _,     _,    NO,    _,    _,    WAIT, WAIT,  _,    _   ],
+  // The replica may be the only whole copy of a guest over which a backup is being restored.
+  incomplete:          [NO,      NO,     NO,   NO,     _,      _,     _,        _,   NO,    _,    NO,    _,    WAIT, WAIT, WAIT,  WAIT, WAIT],
 };
 
 export function verdictFor(operation: Operation, kind: Activity["kind"]): Verdict {

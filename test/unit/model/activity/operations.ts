@@ -5,6 +5,7 @@ import { enqueue } from "../../../../src/guests/replication/queue.ts";
 import { forgetAdjustments } from "../../../../src/guests/unreplicated/forget.ts";
 import { showSavedData } from "../../../../src/guests/unreplicated/saved-data.ts";
 import { formatState } from "../../../../src/host/state-file.ts";
+import { leaveCluster } from "../../../../src/membership/leave/leave.ts";
 import type { Operation } from "../../../../src/model/activity/rules.ts";
 import { ADJUSTMENTS_FILE } from "../../../../src/model/records/adjustments.ts";
 import { QUEUE_FILE } from "../../../../src/model/records/initial-syncs.ts";
@@ -21,7 +22,7 @@ import { failback } from "../../guests/failback/simulated.ts";
 import { failover } from "../../guests/failover/on-simulator.ts";
 import { migrate } from "../../guests/migrate/simulated.ts";
 import { AUTO, applyPart, set } from "../../guests/replication/auto/simulated.ts";
-import { DISK, replicate } from "../../guests/replication/simulated.ts";
+import { DISK, remove, replicate } from "../../guests/replication/simulated.ts";
 import { pointsOf } from "../../guests/restore/scheduled/on-simulator.ts";
 import { restoring } from "../../guests/restore/with-points.ts";
 import { reboots, upgrade } from "../../upgrade/simulated.ts";
@@ -57,6 +58,12 @@ export const PLAYS: Record<Operation, (sim: Simulator, home: string) => Promise<
     return sim.run("pve3", (cluster, ui) => forgetAdjustments(cluster, options, ui));
   },
   replicate: async (sim) => (await sim.run("pve3", replicate({ target: "pve4" }))).outcome === "queued",
+  stop: async (sim) => (await sim.run("pve3", remove({ target: "pve3", keep: true }))).outcome === "stopped",
+  remove: async (sim) => (await sim.run("pve3", remove({ target: "pve3" }))).outcome === "stopped",
+  async leave(sim, home) {
+    const options = { command: "leave", yes: true, dryRun: true, acceptRisks: ["away" as const] };
+    return (await sim.run(home, (cluster, ui) => leaveCluster(cluster, options, ui))).outcome === "dry run";
+  },
   async reboot(sim, home) {
     offerKernel(homeOf(sim));
     await upgrade(sim, {}, "pve3");

@@ -29,6 +29,12 @@ const DECIDED_ELSEWHERE: Record<string, readonly string[]> = {
     "reboot during preparing undo",
     "reboot during finishing",
   ],
+  "A node does not leave while a failover or its saved data involves it.": [
+    "leave during failing over",
+    "leave during awaiting node",
+    "leave during saving",
+    "leave during finishing",
+  ],
   "The undo finishes this very failover.": ["undo during failing over", "undo during awaiting node"],
   "No data is saved yet.": [
     "inspect during failing over",
