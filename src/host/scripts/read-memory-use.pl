@@ -1,5 +1,5 @@
 use strict;
-use RRDs;
+require RRDs;
 use List::Util qw(max);
 
 # rrdcached is not asked, because it would write out each file. What it still holds is only the last few minutes.

@@ -4,7 +4,7 @@ import { memoryBytesOf, nextSettings } from "../../pve/guests/config.ts";
 import type { GuestSetup } from "../../pve/guests/guest.ts";
 import type { NodeFacts } from "./node-facts.ts";
 
-export interface MemoryNeed {
+interface MemoryNeed {
   readonly bytes: number;
   readonly basis: "configured" | "used" | "assumed";
 }

@@ -5,6 +5,7 @@ import { lackOfRoom } from "../../../../src/guests/scheduled-tests/obstacles.ts"
 import { readSetup } from "../../../../src/pve/guests/guest.ts";
 import { MEMORY_USE } from "../../../sim/programs/node-facts.ts";
 import { type Simulator, simulate } from "../../../sim/simulator.ts";
+import { auto, settle } from "../replication/auto/simulated.ts";
 import { failover, OPTIONS } from "./on-simulator.ts";
 
 const GIB = 2 ** 30;
@@ -68,3 +69,17 @@ test("the scheduled test has room for a container that uses little of its limit"
       expect.stringContaining("can spare only"),
     ]);
   }));
+
+test("on LVM-thin, containers with generous limits are replicated automatically, and all start", () =>
+  simulate(
+    { nodes: 3, storage: "thin", namedSites: { home: ["pve1", "pve3"], other: ["pve2"] } },
+    async (sim) => {
+      for (const [id, limit] of Object.entries(LIMITS))
+        await sim.addGuest(id, { kind: "ct", config: `memory: ${limit}\n` });
+      await sim.run("pve1", auto());
+      expect(await settle(sim)).toEqual([]);
+      await sim.crash("pve1");
+      await sim.run("pve2", failover());
+      expect(IDS.map((id) => sim.runningOn(id))).toEqual(IDS.map(() => ["pve2"]));
+    },
+  ));
