@@ -54,8 +54,17 @@ export function volumeContent(
 export const GUEST_DISKS: readonly Content[] = ["vm-vol", "ct-vol"];
 
 /** The name for a content type that every version of Proxmox understands, and so the one to write and to advise. */
-export function genericContent(content: string): string {
+export function genericContent<T extends string>(content: T): T | Content {
   return CONTENT_TYPES.get(content)?.generic ?? content;
+}
+
+/** The last pve-manager that is known to lack the types of 9.3. Which update has brought them is not known. */
+const LAST_GENERIC_ONLY = "9.2.11";
+
+/** Whether a node knows only the generic types, while the guest's own node may use the newer ones. */
+export function isTooOldForContent(version: string | undefined, homeVersion: string | undefined): boolean {
+  const order = (one: string) => one.localeCompare(LAST_GENERIC_ONLY, "en", { numeric: true });
+  return version !== undefined && homeVersion !== undefined && order(version) <= 0 && order(homeVersion) > 0;
 }
 
 /** Whether a storage with these content types allows everything that `content` stands for. */

@@ -26,7 +26,7 @@ import {
   zfsPoolOf,
 } from "../../../pve/guests/storage.ts";
 import { replicaStorage, volidOn } from "../../../pve/guests/storage-on-node.ts";
-import { genericContent, volumeContent } from "../../../pve/traits/content-types.ts";
+import { genericContent, isTooOldForContent, volumeContent } from "../../../pve/traits/content-types.ts";
 import { hasTrait } from "../../../pve/traits/storage-types.ts";
 import { isThin } from "../../../storage/volume-names.ts";
 import { findReplica } from "../../disks/probed.ts";
@@ -284,7 +284,10 @@ function whyNotStorage(context: Context, own: Section, volume: GuestVolume): Mis
       return { ...missing, code: "shared-storage", fix: offLostStorage(context, volume) };
     return { ...missing, fix: `set up that storage on ${node.name}, then: ${missing.fix}` };
   }
-  const needed = isImage(volume) ? "iso" : volumeContent(guest, volume);
+  const content = isImage(volume) ? "iso" : volumeContent(guest, volume);
+  const needed = isTooOldForContent(node.version, context.options.home?.version)
+    ? genericContent(content)
+    : content;
   // Proxmox writes the line for every storage. An entry without it is left to the start.
   if (setting(storage, "content") === undefined || allowsContent(storage, needed)) return undefined;
   return refuse(

@@ -10,7 +10,7 @@ import { holdsDisksOf } from "../../../../src/pve/guests/storage-on-node.ts";
 import { keyPattern } from "../../../../src/pve/traits/config-keys.ts";
 import { defaultDirectoryOf, GUEST_DISKS } from "../../../../src/pve/traits/content-types.ts";
 import { typesWith } from "../../../../src/pve/traits/storage-types.ts";
-import { assess, outcome } from "../../model/placement/assessed.ts";
+import { assess, nodeOf, outcome } from "../../model/placement/assessed.ts";
 
 function storage(type: string, ...lines: string[]): Section {
   const [section] = parseSections(`${type}: s\n${lines.map((line) => `\t${line}\n`).join("")}`);
@@ -59,6 +59,14 @@ test("the saved memory of a VM needs vm-state, and not vm-vol", () => {
     });
   expect(outcome(hibernated("vm-state"))).toBe("starts");
   expect(outcome(hibernated("vm-vol"))).toBe("starts without its hibernated memory");
+});
+
+test("a node before 9.3 needs the generic content type, which the advice adds", () => {
+  const home = { ...nodeOf("a"), version: "9.3.1" };
+  const from = (content: string) =>
+    assess("", { home, cluster: { storages: `zfspool: zfs\n\tpool p\n\tcontent ${content}\n` } });
+  expect(from("vm-vol").obstacles.map(({ fix }) => fix)).toEqual(["pvesm set zfs --content vm-vol,images"]);
+  expect(outcome(from("vm-vol,images"))).toBe("starts");
 });
 
 test("an NVMe over Fabrics storage is shared, and is known by its subsystem and portals", () => {
