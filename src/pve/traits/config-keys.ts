@@ -10,7 +10,7 @@
  */
 export type VolumeRole = "drive" | "firmware" | "mount" | "unused" | "memory";
 
-export type KeyTrait =
+type KeyTrait =
   /** It affects nothing but the guest, so a clone can have it. Any other key might reach the host. */
   | "contained"
   /** It has no part in whether a guest without a network starts. */

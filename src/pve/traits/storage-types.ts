@@ -5,7 +5,7 @@
 
 import type { Content } from "./content-types.ts";
 
-export type StorageTrait =
+type StorageTrait =
   /** It is on a node's own disks, and Proxmox expects one of the same name on each node. */
   | "local"
   /** Proxmox treats it as shared, whatever the entry says. */
@@ -88,7 +88,7 @@ const STORAGE_TYPES: ReadonlyMap<string, StorageType> = new Map(
 );
 
 /** An entry of storage.cfg, or a storage as Proxmox's API lists it. */
-export interface Typed {
+interface Typed {
   readonly type?: string | undefined;
 }
 
