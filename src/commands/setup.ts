@@ -61,7 +61,8 @@ const setupFlags = {
     guest: "the QDevice host is a guest of this cluster, so its vote fails together with its node",
     qdisc: "replace traffic shaping that another program has set on tailscale0",
     "subnet-router": "let the tailnet's rules for guests also open a LAN that a subnet router serves",
-    "missing-data": "test guests without a disk, bind mount or snippet that the other node lacks",
+    "missing-data":
+      "no longer needed, because the test always runs guests without data that the other node lacks",
   }),
   yes: ["--yes", "confirm every plan, and take the default answers"],
 } as const satisfies Flags;

@@ -1,5 +1,6 @@
 /* This feature replicates guests, fails them over and migrates them. Other features may use only what is listed here. */
 
+export { MISSING_DATA } from "./failover/plan/place.ts";
 export { planMigrations } from "./migrate/migrate.ts";
 export { isMovedByTailmox } from "./migrate/older-node.ts";
 export { findMigrations, type Migration, type MigrationRequest } from "./migrate/plan.ts";

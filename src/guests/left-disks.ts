@@ -1,3 +1,4 @@
+import { dirname } from "node:path/posix";
 import type { Cluster } from "../model/cluster.ts";
 import { driver } from "../model/disks/disks.ts";
 import { lookForVolume } from "../model/disks/look-for-volume.ts";
@@ -5,8 +6,10 @@ import { readLeftDatasets } from "../model/disks/unreplicated.ts";
 import { diskOf, disksOf, listLeftOut, readRecordedGuests } from "../model/guests/left-out.ts";
 import { type AdjustmentRecord, editAdjustments, readAdjustments } from "../model/records/adjustments.ts";
 import { dueStart, type Failover } from "../model/records/failovers.ts";
+import { isReplicated, volumesOf } from "../pve/guests/config.ts";
 import { datasetIn } from "../pve/guests/storage.ts";
 import type { ClusterConfig, PveNode } from "../pve/nodes.ts";
+import { jobsOf } from "../pve/replication/jobs.ts";
 import { isThin } from "../storage/volume-names.ts";
 
 /*
@@ -16,6 +19,25 @@ import { isThin } from "../storage/volume-names.ts";
 
 export async function protectLeftDisks(config: ClusterConfig, guest: string, node: PveNode): Promise<void> {
   await driver.leave(node, await readLeftDatasets(config, guest, node.name));
+}
+
+/**
+ * Throws E_TAKEOVER while the pool of a left disk that Proxmox used to replicate is not imported on the returning node. The
+ * disk would escape `protectLeftDisks`, and the resumed job would delete it. The failover's record does not list that pool,
+ * because the guest's new node may lack it.
+ */
+export async function assertLeftPools(config: ClusterConfig, guest: string, node: PveNode): Promise<void> {
+  if (!jobsOf(config, guest).some(({ kind }) => kind === "zfs")) return;
+  const left = await readLeftDatasets(config, guest, node.name);
+  if (left.length === 0) return;
+  const pools = (await readAdjustments(config.here))
+    .filter((one) => one.guest === guest && one.node === node.name)
+    .flatMap(({ original }) =>
+      volumesOf({ settings: new Map(Object.entries(original)) }).filter(isReplicated),
+    )
+    .flatMap(({ volid }) => datasetIn(config.storages, volid) ?? [])
+    .flatMap((name) => (left.includes(name) && !isThin(name) ? dirname(name) : []));
+  await driver.volumesOf(node, { guest, pools });
 }
 
 /** Ends the records of a deleted guest once none of its left disks is on the node under its own name any more. */

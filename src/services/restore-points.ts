@@ -3,9 +3,8 @@
 import { obstacleOf, reasonOf } from "../errors.ts";
 import { timeStamp } from "../format.ts";
 import { readDuties, retentionIn } from "../guests/restore/scheduled/duties.ts";
-import { systemVolume } from "../guests/restore/scheduled/eligible.ts";
 import { expire, listExpired, mayExpire } from "../guests/restore/scheduled/expiry.ts";
-import { needsPoint, type PointGuest, readAgain } from "../guests/restore/scheduled/guests.ts";
+import { needsPoint, type PointGuest, readAgain, volumesToTake } from "../guests/restore/scheduled/guests.ts";
 import {
   guestObstacle,
   IS_BUSY,
@@ -20,7 +19,6 @@ import { waitFor } from "../host/run.ts";
 import { because, routinely } from "../host/unattended.ts";
 import type { Cluster } from "../model/cluster.ts";
 import { driver } from "../model/disks/disks.ts";
-import { ownVolumes } from "../model/disks/names.ts";
 import { attempt, forgetAttempts, nodeObstacle, type Setback } from "../model/parts/runner.ts";
 import { nameOf } from "../model/records/failovers.ts";
 import { type Trouble, taskName } from "../model/records/restore-points.ts";
@@ -86,28 +84,20 @@ async function takePoint(cluster: Cluster, known: PointGuest, point: string, spa
     return waiting(`the name ${point} is taken`);
   const obstacle = (await guestObstacle(cluster, guest)) ?? (await nodeObstacle(cluster));
   if (obstacle !== undefined) return waiting(obstacle);
-  const shortage = await lackOfSpace(cluster, guest, space);
+  const volumes = volumesToTake(await cluster.config(), guest);
+  const shortage = await lackOfSpace(cluster, guest, volumes, space);
   if (shortage !== undefined) return { cause: "space", warning: shortage } as const;
   await saveConfig(here, id, settingsToStore(guest.text));
-  const outcome = await driver
-    .takePoint(cluster, guest, await volumesToTake(cluster, guest), point)
-    .catch(async (error: unknown) => {
-      await deleteSavedConfig(here, id);
-      throw error;
-    });
+  const outcome = await driver.takePoint(cluster, guest, volumes, point).catch(async (error: unknown) => {
+    await deleteSavedConfig(here, id);
+    throw error;
+  });
   if (outcome !== "taken") {
     await deleteSavedConfig(here, id);
     return waiting(outcome === "busy" ? IS_BUSY : "its configuration is being changed");
   }
   console.log(`Took the restore point ${point} of ${guest.title}.`);
   return undefined;
-}
-
-/** The system disk comes first, because the point is due until it has that. */
-async function volumesToTake(cluster: Cluster, guest: PointGuest): Promise<string[]> {
-  return [...new Set([systemVolume(guest) ?? "", ...ownVolumes(await cluster.config(), guest)])].filter(
-    (name) => guest.disks.some(({ dataset }) => dataset === name) && !guest.blocker?.volumes.includes(name),
-  );
 }
 
 async function expireNow(cluster: Cluster, name: string): Promise<Setback | undefined> {

@@ -47,7 +47,7 @@ export function withConsent(stage: Stage, agreed: Preview, ui: Ui, guide: Guide)
   const progress: Progress = {
     ...ui.progress,
     note(...lines) {
-      hasNewWarning ||= newIn(lines).some(isWarning);
+      hasNewWarning ||= !stage.onlyPredicts && newIn(lines).some(isWarning);
       ui.progress.note(...newIn(lines).flat());
     },
     plan(title, steps, losses, risks = []) {

@@ -22,6 +22,8 @@ export interface Stage {
   /** Its line in the common plan. It stands for the steps whose names match `covers`. */
   outcome?(setup: Setup): string | Promise<string>;
   readonly covers?: RegExp;
+  /** Its warnings are about what a real failover would do, so a new one needs no further consent. */
+  readonly onlyPredicts?: boolean;
   /** Further sentences for the common plan. */
   readonly notes?: readonly string[];
   /** It only reads, and the cluster is its only memory. That is why setup can be stopped at any time. */

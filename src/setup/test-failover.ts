@@ -2,12 +2,13 @@
 
 import { UserError } from "../errors.ts";
 import { counted, formatGuests } from "../format.ts";
-import { BOOT_MS, CLONES_ARE_ISOLATED, testFailovers } from "../guests/index.ts";
+import { BOOT_MS, CLONES_ARE_ISOLATED, MISSING_DATA, testFailovers } from "../guests/index.ts";
 import { pollUntil } from "../host/run.ts";
 import type { Cluster } from "../model/cluster.ts";
 import { readTestFailovers } from "../model/records/failover-file.ts";
 import { sendingMs } from "../model/records/initial-syncs.ts";
 import { NO_TEST_TAG, newestResults, TESTS_STATE } from "../model/records/scheduled-tests.ts";
+import { ADDS_ID_RANGES } from "../model/replicas/id-maps.ts";
 import { REPLICATE_RATE, REPLICATE_WINDOW } from "../model/settings/keys.ts";
 import { siteWith } from "../model/sites/sites.ts";
 import { hasTag } from "../pve/guests/config.ts";
@@ -25,6 +26,7 @@ export const testStage: Stage = {
   outcome: () =>
     "test the failover now: boot a clone of each guest from its replica or backup, and delete it",
   covers: /^guest \d+$/,
+  onlyPredicts: true,
   notes: [CLONES_ARE_ISOLATED],
   async inspect(facts, { cluster }) {
     const { ready, syncing } = sortOut(await facts.guests());
@@ -45,7 +47,11 @@ export const testStage: Stage = {
   async run(setup, before) {
     const { cluster, options, ui } = setup;
     const facts = options.dryRun ? before : await afterSyncs(setup, before);
-    const { ready } = sortOut(await facts.guests());
+    const all = await facts.guests();
+    const mapping = all.filter(({ setup }) => setup.settings.has("lxc.idmap"));
+    if (mapping.length > 0)
+      ui.progress.note(`To start ${named(mapping)} on another node, ${ADDS_ID_RANGES}.`);
+    const { ready } = sortOut(all);
     const untested = await untestedAmong(cluster, ready);
     const failed = [];
     for (const [name, { nodes, guests }] of outagesOf(facts, ready)) {
@@ -54,6 +60,8 @@ export const testStage: Stage = {
       const how = {
         waitMs: options.bootTimeout ?? BOOT_MS,
         skipHookscripts: true,
+        // An isolated clone can do no damage without its data, and the result says what it lacked.
+        acceptRisks: [...options.acceptRisks, MISSING_DATA],
         all: false,
         command: "setup",
       };

@@ -20,6 +20,7 @@ import {
 } from "../../model/records/failover-file.ts";
 import { dueStart, type FailoverRecord, givenUp, isOfOutage, isOpen } from "../../model/records/failovers.ts";
 import { readSwitches } from "../../model/records/switches.ts";
+import { allowIdMap } from "../../model/replicas/id-maps.ts";
 import { createCloudInitDrives, matchToReplica, readReplicas } from "../../model/versions/outdated.ts";
 import { updatePveFile } from "../../pve/files/write.ts";
 import { startupOf } from "../../pve/guests/config.ts";
@@ -209,7 +210,10 @@ async function prepare(
       readFailovers(node),
       readReplicas(node, storages, guests, "ZFS only"),
     ]);
-    for (const guest of guests) await createCloudInitDrives(node, guest, replicas).catch(failFor(guest.id));
+    for (const guest of guests) {
+      await createCloudInitDrives(node, guest, replicas).catch(failFor(guest.id));
+      await allowIdMap(node, guest).catch(failFor(guest.id));
+    }
     for (const { id, title, disks } of guests) {
       const syncs = new Set(
         disks.flatMap(({ dataset = "" }) => replicas.datasets.get(dataset)?.syncedMs || []),

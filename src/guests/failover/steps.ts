@@ -8,6 +8,7 @@ import { joinResults, type Step, type StepResult } from "../../host/step.ts";
 import { type Pause, pauseJobs, readPauses, takeFromHa, wantedJobs } from "../../model/activity/pauses.ts";
 import type { Cluster } from "../../model/cluster.ts";
 import { driver } from "../../model/disks/disks.ts";
+import { disksOf, presentValue } from "../../model/guests/left-out.ts";
 import { protectionPart } from "../../model/parts/protection.ts";
 import { partSteps } from "../../model/parts/steps.ts";
 import { recordAdjustments, withChanges } from "../../model/records/adjustments.ts";
@@ -28,6 +29,7 @@ import { tryNoteRecovery } from "../../model/splits/receipts.ts";
 import { hasCorrections } from "../../model/versions/outdated.ts";
 import { readGuestNumbers } from "../../pve/files/pve-files.ts";
 import { allVolumesOf, isImage, snapshotNames } from "../../pve/guests/config.ts";
+import { type GuestSetup, poolsOfGuest } from "../../pve/guests/guest.ts";
 import { isShared, storageOf } from "../../pve/guests/storage.ts";
 import type { ClusterConfig } from "../../pve/nodes.ts";
 import { syncNode } from "../../pve/publish-address.ts";
@@ -215,7 +217,7 @@ export function withNewRecords(
         serviceNode,
         takenMs,
         copiedMs,
-        ...poolsToSearch(config, guest.id, guest.pools),
+        ...poolsToSearch(config, guest.id, poolsOfGuest(guest, config.storages, leftVolumes(placed, guest))),
         ...(guest.ha !== undefined && placed.some((one) => one.guest === guest) && { haState: guest.ha }),
         jobs: wantedJobs(config, guest.id, [...known.filter(isOpen), ...pauses]),
         ...(placed.some((one) => one.guest === guest) && {
@@ -241,6 +243,12 @@ export function withNewRecords(
     ...others.map((one) => (isOpen(one) && isOurs(one) ? takeOver(one) : one)),
     ...fresh.map((one) => withDisksOf(one, replacedBy(one))),
   ];
+}
+
+/** The new node may lack the pool of a volume without which the guest starts there. */
+function leftVolumes(placed: readonly Planned[], guest: GuestSetup): string[] {
+  const { changes = [] } = placed.find((one) => one.guest === guest) ?? {};
+  return disksOf([{ adjustments: changes.map((one) => ({ ...one, was: presentValue(guest, one) })) }]);
 }
 
 /** A restored guest shares nothing with its old volumes, so all of them count as whole disks. */

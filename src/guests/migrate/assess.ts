@@ -9,7 +9,8 @@ import { type NodeFacts, readNodeFacts } from "../../model/placement/node-facts.
 import type { AdjustmentRecord } from "../../model/records/adjustments.ts";
 import type { NetworkTable } from "../../model/records/network.ts";
 import { planSnippets } from "../../model/replicas/snippets.ts";
-import type { GuestSetup } from "../../pve/guests/guest.ts";
+import { withSettings } from "../../pve/guests/edit-config.ts";
+import { type GuestSetup, setupOf } from "../../pve/guests/guest.ts";
 import type { ClusterConfig, PveNode } from "../../pve/nodes.ts";
 import { type Failback, findFailback } from "./failback.ts";
 import { checkVersions } from "./older-node.ts";
@@ -57,9 +58,11 @@ export async function readDestination(
   records: readonly AdjustmentRecord[],
   { bridgeMap = new Map(), switchData }: Choices = {},
 ): Promise<Destination> {
-  const restored = guests.map((one) =>
-    withChangedSettings(one, leftOutOn(records, one, node.name)?.changes ?? []),
-  );
+  // A disk that was left out may be on a shared storage that the guest does not use now, and that has to be listed.
+  const restored = guests.map((one) => {
+    const { settings } = withChangedSettings(one, leftOutOn(records, one, node.name)?.changes ?? []);
+    return setupOf(one, withSettings("", settings), config.storages);
+  });
   let [clusterFacts, facts] = await Promise.all([
     readClusterFacts(cluster.here),
     readNodeFacts(node, [...guests, ...restored]),

@@ -29,8 +29,16 @@ import {
 import { editFailovers, readFailovers } from "../../model/records/failover-file.ts";
 import { isOfOutage } from "../../model/records/failovers.ts";
 import { volumeRole } from "../../pve/guests/config.ts";
-import { type GuestSetup, readSetup } from "../../pve/guests/guest.ts";
-import { datasetOf, datasetsIn, isAvailableOn, listVolumes, storageOf } from "../../pve/guests/storage.ts";
+import { findSetup, type GuestSetup, readSetup } from "../../pve/guests/guest.ts";
+import {
+  datasetIn,
+  datasetOf,
+  datasetsIn,
+  isAvailableOn,
+  listVolumes,
+  ownerOfVolume,
+  storageOf,
+} from "../../pve/guests/storage.ts";
 import { putBackUid } from "../../pve/guests/taken-uids.ts";
 import type { ClusterConfig, PveNode } from "../../pve/nodes.ts";
 import { isThin } from "../../storage/volume-names.ts";
@@ -67,10 +75,12 @@ export async function findFailback(
   if (!left) return undefined;
   const present = await withPresentDisks(config, target, left.changes);
   const obstacles = obstaclesWith(present);
+  const elsewhere = await findLentDisks(config, guest, target.name, left.changes);
   const whyNot = (change: SettingChange) =>
-    present.includes(change)
+    elsewhere.get(change) ??
+    (present.includes(change)
       ? obstacles.get(change.key)
-      : `${diskOf(change)} no longer exists on ${target.name}`;
+      : `${diskOf(change)} no longer exists on ${target.name}`);
   const blocked = left.changes.filter((one) => whyNot(one) !== undefined);
   const warnings = [
     ...blocked.map(
@@ -85,6 +95,28 @@ export async function findFailback(
     }),
   ];
   return { changes: left.changes.filter((one) => !blocked.includes(one)), warnings: [...new Set(warnings)] };
+}
+
+/**
+ * Says of each change why its disk has to wait for the guest that owns it. While that guest uses the disk on another node, the
+ * volume of that name on `target` is only a replica, whose next sync would discard what is written to it.
+ */
+async function findLentDisks(
+  config: ClusterConfig,
+  guest: GuestSetup,
+  target: string,
+  changes: readonly SettingChange[],
+): Promise<Map<SettingChange, string>> {
+  const found = new Map<SettingChange, string>();
+  for (const change of changes) {
+    const volid = diskOf(change) ?? "";
+    const id = ownerOfVolume(volid) ?? guest.id;
+    const dataset = id === guest.id ? undefined : datasetIn(config.storages, volid);
+    const owner = dataset && (await findSetup(config, id));
+    if (owner && owner.home !== target && datasetsIn(config, owner).includes(dataset))
+      found.set(change, `${volid} belongs to guest ${id}, which has to fail back from ${owner.home} first`);
+  }
+  return found;
 }
 
 /** A running guest would not notice a restored setting, unless that is only an unused disk or part of a snapshot. */
@@ -212,6 +244,6 @@ export async function hasVolume({ storages }: ClusterConfig, node: PveNode, voli
   if (typeof listed !== "string") return listed.has(volid);
   throw new UserError("E_MOVE", `the storage "${storage.id}" on ${node.name} cannot be read`, {
     likely: listed,
-    fix: `on ${node.name}: pvesm status`,
+    fix: `if a guest serves that storage, run the same command again once that guest is back. Otherwise, on ${node.name}: pvesm status`,
   });
 }

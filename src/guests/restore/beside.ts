@@ -8,6 +8,7 @@ import { driver } from "../../model/disks/disks.ts";
 import type { MountedVolume } from "../../model/disks/driver.ts";
 import { refusal } from "../../model/disks/driver.ts";
 import { isMemory } from "../../model/disks/names.ts";
+import { ADDS_ID_RANGES, allowIdMap } from "../../model/replicas/id-maps.ts";
 import { NO_REPLICA_TAG } from "../../model/replicas/remembered.ts";
 import { assertCapacity } from "../../model/storages/space.ts";
 import { describePoint } from "../../model/versions/choose.ts";
@@ -16,6 +17,7 @@ import { cloneConfig } from "../../model/versions/clone-config.ts";
 import { settingsAt, withLock } from "../../model/versions/config-at.ts";
 import { nodesWith } from "../../model/versions/list.ts";
 import { lackingDisks } from "../../model/versions/plan-switch.ts";
+import { outsidePoints } from "../../model/versions/untouched.ts";
 import type { DiskVersion, VersionDisk, Versions } from "../../model/versions/version.ts";
 import { readPveFile } from "../../pve/files/pve-files.ts";
 import { editPveFile } from "../../pve/files/write.ts";
@@ -63,13 +65,16 @@ export async function planBeside(
   const disks = point.disks
     .filter(isHere)
     .flatMap(({ setting }) => (setting && setting.role !== "unused" ? setting : []));
-  const gaps = lackingDisks(point, isHere);
+  const config = await cluster.config();
+  // The plan names these among the settings that the second guest does not get.
+  const outside = outsidePoints({ id: point.guest, tool, home: node }, settings, config);
+  const gaps = lackingDisks(point, (disk) => isHere(disk) || outside.includes(disk.setting?.slot ?? ""));
   if (!gaps || disks.length === 0)
     throw refusal(
       "its system disk or its configuration is missing",
       `to see its files: tailmox restore ${point.guest} ${point.name} --mount`,
     );
-  const volumes = cloneVolumes({ id, tool }, "-disk-", disks, await cluster.config(), node);
+  const volumes = cloneVolumes({ id, tool }, "-disk-", disks, config, node);
   const { text, untried } = cloneConfig({ id: point.guest, tool, settings }, id, volumes, true);
   const own = new Map([["tags", `${NO_POINTS_TAG};${NO_REPLICA_TAG}`]]);
   if (tool === "qm") own.set("name", `restored-${point.guest}`);
@@ -109,10 +114,13 @@ export async function planBeside(
   const start: Step = {
     name: "start",
     title: `start guest ${id}, without a network`,
+    ...(settings.has("lxc.idmap") && { why: ADDS_ID_RANGES }),
     usually: "usually 5 s",
     check: async () => cluster.guests.isRunning(await cluster.node(node), guest),
     do: async () => {
-      await cluster.guests.start(await cluster.node(node), guest).catch((error: unknown) => {
+      const host = await cluster.node(node);
+      await allowIdMap(host, { settings });
+      await cluster.guests.start(host, guest).catch((error: unknown) => {
         throw new UserError("E_GUEST_FAILED", `guest ${id} was created, but did not start`, {
           likely: reasonOf(error),
           fix: `correct the cause and start it, or delete it, on ${node}: ${tool} destroy ${id}`,

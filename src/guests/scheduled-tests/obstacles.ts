@@ -7,6 +7,7 @@ import type { Reader } from "../../host/host.ts";
 import { unix } from "../../host/unix-text.ts";
 import type { Cluster } from "../../model/cluster.ts";
 import { driver } from "../../model/disks/disks.ts";
+import { replicatedVolumes } from "../../model/disks/names.ts";
 import { nodeObstacle } from "../../model/parts/runner.ts";
 import { memoryNeedOf } from "../../model/placement/memory.ts";
 import { readMemoryUse } from "../../model/placement/node-facts.ts";
@@ -71,13 +72,11 @@ async function readMemory(here: Reader) {
   };
 }
 
-async function lackOfSpace(here: Reader, { disks }: GuestSetup): Promise<string | undefined> {
-  const volumes = disks.flatMap(({ dataset }) => dataset ?? []);
+async function lackOfSpace(here: Reader, guest: GuestSetup): Promise<string | undefined> {
+  const volumes = replicatedVolumes(guest);
   const spaces = await driver.space(here, volumes).catch(() => undefined);
   if (!spaces) return `the free space on ${here.name} could not be read`;
 
-  const scarce = disks
-    .flatMap(({ dataset }) => spaces.get(dirname(dataset ?? "")) ?? [])
-    .find((space) => isLow(space));
+  const scarce = volumes.flatMap((volume) => spaces.get(dirname(volume)) ?? []).find((space) => isLow(space));
   return scarce && describeSpace(here.name, scarce);
 }

@@ -14,7 +14,7 @@ import { onlineNames } from "../../pve/membership.ts";
 import type { PveNode } from "../../pve/nodes.ts";
 import { nextRunMs } from "../../pve/replication/schedule.ts";
 import { guestsOn } from "../failover/plan/find.ts";
-import type { Planned } from "../failover/plan/place.ts";
+import { MISSING_DATA, type Planned } from "../failover/plan/place.ts";
 import { planTests } from "../test-failover/test-failover.ts";
 
 const DAY_MS = 86_400_000;
@@ -85,8 +85,8 @@ export function resultOf(guest: string, outcome: TestResult["outcome"], message:
 }
 
 /**
- * Places the guests of `node` as a failover without flags would. A guest that it would leave is skipped and not failed,
- * because the checks of its protection report that already, and at once.
+ * Places the guests of `node` as a failover would that accepts only missing data, which cannot harm an isolated clone. A guest
+ * that it would leave is skipped and not failed, because the checks of its protection report that already, and at once.
  */
 export async function sortOut(
   cluster: Cluster,
@@ -96,7 +96,7 @@ export async function sortOut(
 ) {
   const { placed, left, testable } = await planTests(cluster, [node], hosts, guests, {
     node,
-    acceptRisks: [],
+    acceptRisks: [MISSING_DATA],
     yes: true,
   });
   const cloned = testable.filter(({ restore }) => !restore);

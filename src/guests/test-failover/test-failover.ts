@@ -10,6 +10,7 @@ import type { Cluster } from "../../model/cluster.ts";
 import { driver } from "../../model/disks/disks.ts";
 import { readClusterFacts } from "../../model/guests/cluster-facts.ts";
 import { changedSettings } from "../../model/guests/left-out.ts";
+import { formatAdjustments, isRisky } from "../../model/placement/assessment.ts";
 import { recordTestFailovers, UNDO } from "../../model/records/failover-file.ts";
 import {
   TESTS_STATE,
@@ -17,17 +18,24 @@ import {
   type TestResult,
   testResultOf,
 } from "../../model/records/scheduled-tests.ts";
+import { allowIdMap } from "../../model/replicas/id-maps.ts";
 import { findVersion } from "../../model/versions/choose.ts";
 import { cloneVersion, cloneVolumes } from "../../model/versions/clone.ts";
 import { cloneConfig, isClone, ownDisks, testGuestOf } from "../../model/versions/clone-config.ts";
 import { settingsAt } from "../../model/versions/config-at.ts";
 import { readGuestNumbers } from "../../pve/files/pve-files.ts";
 import { editPveFile } from "../../pve/files/write.ts";
-import { nextSettings, parseGuestConfig, type Settings } from "../../pve/guests/config.ts";
+import {
+  type GuestVolume,
+  nextSettings,
+  parseGuestConfig,
+  type Settings,
+  systemDiskOf,
+} from "../../pve/guests/config.ts";
 import { configPath, type GuestSetup, readSetup } from "../../pve/guests/guest.ts";
 import { stopInstance } from "../../pve/guests/instance.ts";
 import { datasetIn, datasetsIn } from "../../pve/guests/storage.ts";
-import { addressOf, type PveNode, readClusterConfig } from "../../pve/nodes.ts";
+import { addressOf, type ClusterConfig, type PveNode, readClusterConfig } from "../../pve/nodes.ts";
 import { isKnownKey } from "../../pve/traits/config-keys.ts";
 import { TEST_INFIX } from "../../storage/volume-names.ts";
 import type { FailoverOptions } from "../failover/failover.ts";
@@ -152,10 +160,19 @@ export async function planTests(
   const survey = await readTestSurvey(cluster, remaining, chosen, lost, options.node);
   const { placed, left } = await planStarts(cluster, remaining, survey, chosen, options);
   const testable = placed.filter((one) => {
-    const disks = ownDisks(adjustedSettings(one));
-    return one.restore || (disks.length > 0 && disks.every(({ volid }) => datasetIn(config.storages, volid)));
+    const settings = adjustedSettings(one);
+    const cloned = clonedDisks(config, settings).map(({ slot }) => slot);
+    const needed = ownDisks(settings).filter(
+      ({ slot, role }) => role === "firmware" || slot === systemDiskOf({ settings })?.slot,
+    );
+    return one.restore || (cloned.length > 0 && needed.every(({ slot }) => cloned.includes(slot)));
   });
   return { placed, left, testable };
+}
+
+/** The clone does without a data disk on shared storage, which the real guest is using. */
+function clonedDisks({ storages }: ClusterConfig, settings: Settings): GuestVolume[] {
+  return ownDisks(settings).filter(({ volid }) => datasetIn(storages, volid));
 }
 
 /** The settings with which the real failover would start the guest. */
@@ -215,11 +232,12 @@ export function testGuest(
       const boot: Boot = async (host, clone, untried, dataMs) => {
         result.ageMs = beganMs - dataMs;
         if (await options.mustEnd?.()) throw interrupted("between");
+        await allowIdMap(host, guest);
         await cluster.guests.start(host, clone).catch(blameHookscript);
         onProgress("waiting for it to boot");
         const sign = await waitForBoot(cluster, expected, host, clone, options);
         assertChecked(unknowns);
-        result.words = sign + formatUntried(guest, untried);
+        result.words = sign + formatLacking(planned) + formatUntried(guest, untried);
         Object.assign(result, { ok: true, startMs: clock.now() - beganMs });
       };
       const adjusted = { ...guest, settings: adjustedSettings(planned) };
@@ -233,6 +251,12 @@ export function testGuest(
       return `${result.words} after ${timeSpan(result.startMs)}`;
     },
   };
+}
+
+/** A passed test must not suggest that the guest would have all of its data. */
+function formatLacking({ adjustments }: Planned): string {
+  const lacking = adjustments.filter(isRisky);
+  return lacking.length > 0 ? ` (${formatAdjustments(lacking)})` : "";
 }
 
 function formatUntried({ tool }: GuestSetup, untried: readonly string[]): string {
@@ -262,7 +286,7 @@ async function bootReplica(
   let number = firstVmid;
   while (config.homes.has(String(number))) number += 1;
   const clone = { ...guest, id: String(number) };
-  const disks = ownDisks(guest.settings);
+  const disks = clonedDisks(config, guest.settings);
   const volumes = cloneVolumes(clone, TEST_INFIX, disks, config, target);
   const { text, untried } = cloneConfig(guest, clone.id, volumes, skipHookscripts);
   const host = await cluster.node(target);

@@ -30,7 +30,7 @@ import { unlessOutOfSpace } from "../../storage/pool.ts";
 import { rememberIfOff } from "../failover/finish.ts";
 import { keepsRunning, leaveRunning, type StopOutcome, stopSecondInstance } from "../failover/instances.ts";
 import { readRouters, updateRouter } from "../failover/routers.ts";
-import { forgetSavedDisks, locateLeftDisks, protectLeftDisks } from "../left-disks.ts";
+import { assertLeftPools, forgetSavedDisks, locateLeftDisks, protectLeftDisks } from "../left-disks.ts";
 import { keepOldDisks } from "../old-disks.ts";
 import { Batch } from "./batch.ts";
 import { returnSnapshots, saveThinConfig } from "./own-snapshots.ts";
@@ -185,6 +185,7 @@ async function advance(cluster: Cluster, batch: Batch, failed: PveNode, failover
   const update = (changes: Partial<Failover>) => batch.update(failover, changes);
   const config = await cluster.config();
   const owner = config.homes.get(guest);
+  if (stage !== "away") await assertLeftPools(config, guest, failed);
   await protectLeftDisks(config, guest, failed);
   if (owner === failed.name) return closeIfGuestStays(cluster, batch, failed, failover);
   if (stage === "away")

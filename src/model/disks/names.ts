@@ -36,8 +36,12 @@ export function ownVolumes({ storages }: ClusterConfig, guest: GuestSetup): stri
 
 /** The guest's volumes that its jobs send. */
 export function replicatedVolumes(guest: GuestSetup): string[] {
-  const slots = volumesOf(guest).flatMap((volume) => (isReplicated(volume) ? volume.slot : []));
-  return guest.disks.flatMap(({ slot, dataset }) => (slots.includes(slot) && dataset) || []);
+  const slots = volumesOf(guest).flatMap((volume) =>
+    isReplicated(volume) && ownerOfVolume(volume.volid) === guest.id ? volume.slot : [],
+  );
+  return guest.disks.flatMap(({ slot, dataset = "" }) =>
+    slots.includes(slot) && guest.pools.includes(dirname(dataset)) ? dataset : [],
+  );
 }
 
 /** Whether a volume has the memory that a snapshot has saved. */

@@ -4,14 +4,14 @@
  * these derives its progress from the disks.
  */
 
-import { allVolumesOf, isReplicated } from "../../pve/guests/config.ts";
-import { configPath, type GuestSetup, readSetup } from "../../pve/guests/guest.ts";
-import { datasetIn } from "../../pve/guests/storage.ts";
-import { datasetLeftOn } from "../../pve/guests/storage-on-node.ts";
+import { allVolumesOf, isReplicated, volumesOf } from "../../pve/guests/config.ts";
+import { configPath, type GuestSetup } from "../../pve/guests/guest.ts";
+import { datasetIn, ownerOfVolume } from "../../pve/guests/storage.ts";
+import { datasetLeftOn, volidOn } from "../../pve/guests/storage-on-node.ts";
 import type { ClusterConfig, PveNode } from "../../pve/nodes.ts";
 import type { Transfers } from "../../storage/pipe.ts";
 import type { Cluster } from "../cluster.ts";
-import { leftOutOn } from "../guests/left-out.ts";
+import { disksOf, leftOutOn, readRecordedGuests } from "../guests/left-out.ts";
 import { readAdjustments } from "../records/adjustments.ts";
 import type { SavedDisk } from "../records/failovers.ts";
 import type { Volume } from "./volume.ts";
@@ -79,21 +79,36 @@ export function returnAdvice(guest: GuestSetup, node: string): string {
     : 'see "If HA chose a node without a replica" in tailmox help failback';
 }
 
-/** The volumes that a guest left on a node (src/guests/left-disks.ts). A deleted guest has none, so its disks are saved like any others. */
+/**
+ * The volumes that a guest left on a node (src/guests/left-disks.ts), and those with its VMID that only other guests used
+ * and left there. A deleted guest has left none, so its disks are saved like any others.
+ */
 export async function readLeftVolumes(
   config: ClusterConfig,
   guest: string,
   node: string,
 ): Promise<readonly string[]> {
   const records = await readAdjustments(config.here);
-  if (!config.homes.has(guest) || !records.some((one) => one.guest === guest)) return [];
-  return leftOutOn(records, await readSetup(config, guest), node)?.volumes ?? [];
+  const isItsOwn = (volid: string) => ownerOfVolume(volid) === guest;
+  const concerned = records.filter((one) => one.guest === guest || disksOf([one]).some(isItsOwn));
+  if (concerned.length === 0) return [];
+  const users = await readRecordedGuests(config, [{ guest }, ...concerned]);
+  const named = users
+    .flatMap((one) => (one.id === guest ? volumesOf(one) : []))
+    .map(({ volid }) => volidOn(config.storages, volid, node));
+  const left = users.flatMap((user) =>
+    (leftOutOn(records, user, node)?.volumes ?? []).filter(
+      (volid) => user.id === guest || (isItsOwn(volid) && !named.includes(volid)),
+    ),
+  );
+  return [...new Set(left)];
 }
 
+/** A volume of another guest is not among them, because its snapshots are that guest's, whose jobs may still need them. */
 export async function readLeftDatasets(config: ClusterConfig, guest: string, node: string) {
-  return (await readLeftVolumes(config, guest, node)).flatMap(
-    (id) => datasetLeftOn(config.storages, id, node) ?? [],
-  );
+  return (await readLeftVolumes(config, guest, node))
+    .filter((id) => ownerOfVolume(id) === guest)
+    .flatMap((id) => datasetLeftOn(config.storages, id, node) ?? []);
 }
 
 /** A left disk that still has a job's snapshot stays among the volumes, because saving it is then its only protection. */

@@ -10,6 +10,7 @@ import { keyIs } from "../../pve/traits/config-keys.ts";
 import { parseStorageFacts, STORAGE_PROBES, type StorageFacts } from "../../storage/probes.ts";
 import { LIST_THIN } from "../../storage/thin/list.ts";
 import { NETWORK_UNIT } from "../records/network-status.ts";
+import type { IdRange } from "../replicas/id-maps.ts";
 
 export interface NodeFacts extends StorageFacts {
   readonly name: string;
@@ -50,7 +51,7 @@ export interface Hardware {
   /** Such as "kvm", "hwrng", "gl", "virtiofsd", "sev" and "tdx". */
   readonly features: ReadonlySet<string>;
   /** The user ("u") and group ("g") IDs that root may map into containers. */
-  readonly subIds: readonly { readonly kind: string; readonly first: number; readonly count: number }[];
+  readonly subIds: readonly IdRange[];
   /** QEMU's machine types and CPU models. Both are empty if QEMU is not installed. */
   readonly machines: readonly string[];
   readonly cpuModels: readonly string[];

@@ -62,6 +62,14 @@ export const FILES: readonly Installed[] = [
     apt: "purge",
   },
   {
+    names: ["/etc/subuid", "/etc/subgid"],
+    purpose:
+      "Lines such as `root:1000:1`, without which a container with `lxc.idmap` cannot start on this node",
+    createdBy: "A failover, a test failover or `restore --as` of such a container",
+    removedBy:
+      "Only you, because the container may still be there. `/var/log/tailmox.log` or the journal names each line.",
+  },
+  {
     names: [SENT_PACKAGE],
     purpose: "The package that another node has sent",
     createdBy: "`upgrade`",

@@ -171,7 +171,9 @@ export function findAbsentVolumes(
     if (!storage || isShared(storage) || volume.isCdrom || isImage(volume)) return false;
     return replicaOf(replicas, volume) === undefined;
   };
-  const unused = volumesOf(guest).filter(({ role }) => role === "unused");
+  // A pending change that detaches or replaces a disk makes it an unused one at the start.
+  const next = volumesOf({ settings: nextSettings(guest) }).map(({ volid }) => volid);
+  const unused = volumesOf(guest).filter(({ role, volid }) => role === "unused" || !next.includes(volid));
   const sections = [...guest.sections].filter(
     ([name]) => !lostSnapshots.includes(name) && !name.startsWith("special:"),
   );

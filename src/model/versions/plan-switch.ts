@@ -13,6 +13,7 @@ import { readFailovers } from "../records/failover-file.ts";
 import { freeTime, nameOf } from "../records/failovers.ts";
 import type { DataSwitch, RestoreSwitch } from "../records/switches.ts";
 import { settingsAt } from "./config-at.ts";
+import { untouchedKeys } from "./untouched.ts";
 import type { DiskVersion, VersionDisk, Versions } from "./version.ts";
 
 export interface PlannedSwitch<Change extends DataSwitch> {
@@ -86,7 +87,13 @@ export async function planSwitch(
   const named = { ...point, disks: point.disks.filter(({ setting }) => setting) };
   const draft = await draftSwitch(cluster, found, named, guest.home);
   const isSwitched = (name: string | undefined) => draft.disks.some(({ volume }) => volume === name);
-  const gaps = lackingDisks(point, ({ volume }) => isSwitched(volume));
+  const then = settingsAt(point.text, point.section);
+  const untouched = untouchedKeys(guest, then, found.config, draft.disks);
+  const others = guest.disks.filter(({ slot }) => !untouched.includes(slot));
+  const gaps = lackingDisks(
+    point,
+    ({ volume, setting }) => isSwitched(volume) || untouched.includes(setting?.slot ?? ""),
+  );
   if (draft.disks.length === 0 || !gaps) throw unusable(guest, point);
   const change: RestoreSwitch = {
     ...draft,
@@ -94,7 +101,7 @@ export async function planSwitch(
     of: guest.id,
     point: point.name,
     snapshot: point.snapshot,
-    unswitched: guest.disks.flatMap(({ dataset = "" }) =>
+    unswitched: others.flatMap(({ dataset = "" }) =>
       found.nodes.get(guest.home)?.has(dataset) && !isSwitched(dataset) ? dataset : [],
     ),
     mustStart,
@@ -109,14 +116,20 @@ export async function planSwitch(
       ? ["!! The settings of that time are missing, so only the disks go back."]
       : []),
     ...volumesOf(guest)
-      .filter(({ role, storageId }) => role === "mount" && storageId === undefined)
+      .filter(
+        ({ slot, role, storageId }) =>
+          untouched.includes(slot) || (role === "mount" && storageId === undefined),
+      )
       .map(({ slot, volid }) => `${slot} (${volid}) is not part of the point, and keeps its present files.`),
+    ...untouched
+      .filter((key) => !guest.settings.has(key))
+      .map((key) => `${key} is not part of the point, and stays detached.`),
     ...gaps.lacking.map(({ slot, volid }) =>
       guest.disks.some((disk) => disk.volid === volid)
         ? `!! ${slot} keeps its present content, because the point does not have it.`
         : `!! ${slot} is left out, because the point does not have it.`,
     ),
-    ...guest.disks
+    ...others
       .filter(({ volid, storage }) => storage && !point.disks.some(({ setting }) => setting?.volid === volid))
       .filter(
         ({ volid, dataset }) =>
@@ -131,7 +144,8 @@ export async function planSwitch(
 function assertHasDriver({ guest, name, tool, section, saved, disks }: DiskVersion): void {
   const isOnThin = disks.some(({ volume = "" }) => isThin(volume));
   const other = disks.find(({ volume }) => volume === undefined || isThin(volume) !== isOnThin)?.setting;
-  if (!other || section === undefined) return;
+  // Proxmox cannot go back to a snapshot that has left the guest, and on LVM-thin no snapshot is forgotten.
+  if (!other || section === undefined || (saved && isOnThin)) return;
   throw refusal(
     `${other.volid} is not on the node's own ${isOnThin ? "LVM-thin" : "ZFS"}`,
     saved

@@ -27,9 +27,10 @@ import { hasSavedData, isOpen, nameOf } from "../records/failovers.ts";
 import { readSavedConfig, saveConfig } from "../records/saved-configs.ts";
 import type { RestoreSwitch } from "../records/switches.ts";
 import { type DataSwitch, switchFailure, undoCommand, unswitchedOf } from "../records/switches.ts";
-import { configAt, withLock, withoutVolumes, withStoredSettings } from "./config-at.ts";
+import { configAt, settingsAt, withLock, withoutVolumes, withStoredSettings } from "./config-at.ts";
 import { replicaName } from "./list.ts";
 import { findCorrections, readReplicas, withCorrections } from "./outdated.ts";
+import { untouchedKeys } from "./untouched.ts";
 
 export async function switchVersion(cluster: Cluster, node: PveNode, guest: GuestSetup, change: DataSwitch) {
   const text = await readPveFile(node, configPath(guest, node.name));
@@ -52,7 +53,9 @@ async function exchange(cluster: Cluster, node: PveNode, guest: GuestSetup, chan
     return text && withStoragesOf(text, config.storages, node.name, present);
   };
   const chosen =
-    change.kind === "restore" ? await wantedConfig(node, guest, change, present, readConfig) : present;
+    change.kind === "restore"
+      ? await wantedConfig(node, config, guest, change, present, readConfig)
+      : present;
   const wanted = keepsSnapshots(change)
     ? await withAllSnapshots(readConfig, change, chosen, present)
     : chosen;
@@ -96,6 +99,7 @@ async function withAllSnapshots(
 
 async function wantedConfig(
   node: PveNode,
+  config: ClusterConfig,
   guest: GuestSetup,
   change: RestoreSwitch,
   present: string,
@@ -108,12 +112,15 @@ async function wantedConfig(
   const adjusted = (await readAdjustments(node))
     .filter((one) => isRecordOf(one, now) && one.node !== node.name)
     .flatMap(({ adjustments }) => adjustments.flatMap(({ key, section }) => (section ? [] : key)));
+  const at = (text: string, snapshot?: string) => {
+    const untouched = untouchedKeys(now, settingsAt(text, snapshot), config, change.disks);
+    return configAt(text, snapshot, present, [...adjusted, ...untouched]);
+  };
   const then = saved ?? present;
-  if (point === undefined || parseGuestConfig(then).sections.has(point))
-    return configAt(then, point, present, adjusted);
+  if (point === undefined || parseGuestConfig(then).sections.has(point)) return at(then, point);
   if (!/^auto-\d{8}-\d{4}$/.test(point)) throw gone(change);
   const stored = await readConfig({ guest: guest.id, point });
-  return configAt(withStoredSettings(then, stored), undefined, present, adjusted);
+  return at(withStoredSettings(then, stored));
 }
 
 /** Saves the memory of the snapshots that leave the guest, and brings back that of the snapshots that return. */

@@ -1,5 +1,6 @@
+import { dirname } from "node:path/posix";
 import type { Reader } from "../../host/host.ts";
-import { isThin, poolOf } from "../../storage/volume-names.ts";
+import { isThin } from "../../storage/volume-names.ts";
 import type { Section } from "../files/section-file.ts";
 import { isNamesake } from "../files/thin-storages.ts";
 import { HA_RESOURCES, requestedState } from "../ha/resources.ts";
@@ -11,14 +12,25 @@ import {
   type GuestVolume,
   guestTitle,
   isCloudInit,
+  isReplicated,
   isSet,
   memoryBytesOf,
   parseGuestConfig,
   startupOf,
+  systemDiskOf,
   volumesOf,
 } from "./config.ts";
 import { snippetsOf } from "./snippets.ts";
-import { datasetOf, datasetsIn, isShared, isThinGuest, storageOf, volumeName, zfsPoolOf } from "./storage.ts";
+import {
+  datasetIn,
+  datasetOf,
+  isShared,
+  isThinGuest,
+  ownerOfVolume,
+  storageOf,
+  volumeName,
+  zfsPoolOf,
+} from "./storage.ts";
 
 /** A guest's configuration, together with what the cluster's other files say about it. */
 export interface GuestSetup extends GuestConfig {
@@ -33,7 +45,7 @@ export interface GuestSetup extends GuestConfig {
   readonly disks: readonly GuestDisk[];
   /** The shared storages with its disks, its cloud-init drive or its snippets. */
   readonly sharedStorages: readonly Section[];
-  /** The pools in which it has any volume, including unused ones and those of snapshots. See `isThinGuest`. */
+  /** See `poolsOfGuest`. */
   readonly pools: readonly string[];
   /** The state that is requested from HA, or undefined if HA does not manage the guest. */
   readonly ha: string | undefined;
@@ -105,9 +117,6 @@ export function setupOf(
     const dataset = isKnown || zfsPoolOf(storage) ? datasetOf(storage, volid) : undefined;
     return { slot, volid, storage, isShared: storage !== undefined && isShared(storage), dataset };
   });
-  const used = allVolumesOf(config).map(({ storageId }) => storageId);
-  const pools = storages.flatMap((storage) => (used.includes(storage.id) && zfsPoolOf(storage)) || []);
-  if (isOnThin) pools.push(...datasetsIn({ storages }, config).filter(isThin).map(poolOf));
   const needed = [...disks, ...volumesOf(config).filter(isCloudInit), ...snippetsOf(config, storages)].map(
     ({ volid }) => storageOf(storages, volid),
   );
@@ -118,8 +127,29 @@ export function setupOf(
     memoryBytes: memoryBytesOf(config),
     disks,
     sharedStorages: storages.filter((one) => needed.includes(one) && isShared(one)),
-    pools: [...new Set(pools)],
+    pools: poolsOfGuest({ ...config, id: known.id }, storages),
   };
+}
+
+/**
+ * The pools that a node needs for the guest's replica, which are all of one kind (see `isThinGuest`). A pool with nothing
+ * but disks that are left out is not among them, because only the guest's own node may have it. `absent` lists further
+ * volumes to pass over.
+ */
+export function poolsOfGuest(
+  guest: GuestConfig & Pick<GuestId, "id">,
+  storages: readonly Section[],
+  absent: readonly string[] = [],
+): string[] {
+  const isOnThin = isThinGuest(guest, storages);
+  const system = systemDiskOf(guest)?.volid;
+  const pools = (isOnThin ? volumesOf(guest) : allVolumesOf(guest))
+    .filter(({ volid, isCdrom }) => !isCdrom && !absent.includes(volid))
+    .filter((one) => one.volid === system || (isReplicated(one) && ownerOfVolume(one.volid) === guest.id))
+    .flatMap(({ volid }) => datasetIn(storages, volid) ?? [])
+    .filter((dataset) => isThin(dataset) === isOnThin)
+    .map(dirname);
+  return [...new Set(pools)];
 }
 
 /** The configuration files in a node's directory, VMs first. It also works on a host that is in no cluster. */

@@ -7,7 +7,7 @@ import type { Cluster } from "../../../model/cluster.ts";
 import { thinFactsOf } from "../../../model/disks/probed.ts";
 import type { Volume } from "../../../model/disks/volume.ts";
 import { type ClusterFacts, readClusterFacts } from "../../../model/guests/cluster-facts.ts";
-import { withChangedSettings } from "../../../model/guests/left-out.ts";
+import { isCurrent, withChangedSettings } from "../../../model/guests/left-out.ts";
 import {
   assessGuest,
   assessOnNodes,
@@ -264,7 +264,8 @@ export function complete({ replicas: all, facts, tasks }: Survey, placed: Placed
           `${key}${section ? ` of ${section}` : ""} is left out until the failback: ${why}`,
       ),
   ];
-  const changes = [...adjustments, ...inSections, ...absent];
+  const isAdjusted = (one: SettingChange) => isCurrent(one) && adjustments.some(({ key }) => key === one.key);
+  const changes = [...adjustments, ...inSections, ...absent.filter((one) => !isAdjusted(one))];
   const remaining = withChangedSettings(
     guest,
     adjustments.filter(({ value }) => value === undefined),
@@ -276,7 +277,7 @@ export function complete({ replicas: all, facts, tasks }: Survey, placed: Placed
   return { ...placed, remarks, copiedMs: backup?.timeMs ?? copiedMs, changes, corrections, move };
 }
 
-const MISSING_DATA = "missing-data";
+export const MISSING_DATA = "missing-data";
 
 function lacksData({ adjustments }: Assessment): boolean {
   return adjustments.some(isRisky);

@@ -123,13 +123,15 @@ function whyNotOwn(guest: GuestSetup): Unfit | undefined {
   return { why: "system disk is missing, or belongs to another guest", instead: BACKUP };
 }
 
+/** On LVM-thin, a point has the same disks as the replica, so only the system disk can be an obstacle. */
 function whyNoDriver(guest: GuestSetup): Unfit | undefined {
   const isOnThin = guest.pools.some(isThin);
-  const [article, kind] = isOnThin ? ["an", "LVM-thin"] : ["a", "ZFS"];
   const own = guest.disks.flatMap(({ slot, dataset }) =>
     dataset && isThin(dataset) === isOnThin ? slot : [],
   );
-  const others = attachedTo(guest).filter(({ slot }) => !own.includes(slot));
+  const needed = attachedTo(guest).filter(({ slot }) => !isOnThin || slot === systemDiskOf(guest)?.slot);
+  const others = needed.filter(({ slot }) => !own.includes(slot));
+  const [article, kind] = isOnThin ? ["an", "LVM-thin"] : ["a", "ZFS"];
   // Moving a disk would not help as long as there is a path.
   const volume = others.find(({ storageId }) => storageId === undefined) ?? others[0];
   if (!volume) return whyNotOwn(guest);

@@ -10,6 +10,7 @@ import { readFailovers } from "../../../model/records/failover-file.ts";
 import { isOpen } from "../../../model/records/failovers.ts";
 import { listPointConfigs } from "../../../model/records/saved-configs.ts";
 import type { Retention } from "../../../model/settings/retention.ts";
+import { outsidePoints } from "../../../model/versions/untouched.ts";
 import { readPveFile } from "../../../pve/files/pve-files.ts";
 import { disksOf } from "../../../pve/guests/config.ts";
 import {
@@ -170,5 +171,14 @@ export function needsPoint(guest: PointGuest, retention: Retention, nowMs: numbe
 export function volumesAt({ storages }: ClusterConfig, { sections }: GuestSetup, name: string): string[] {
   return disksOf({ settings: sections.get(name) ?? new Map() }).flatMap(
     ({ volid }) => datasetIn(storages, volid) ?? [],
+  );
+}
+
+/** The volumes of a new point. The system disk comes first, because the point is due until it has that. */
+export function volumesToTake(config: ClusterConfig, guest: PointGuest): string[] {
+  const outside = outsidePoints(guest, guest.settings, config);
+  const disks = guest.disks.filter(({ slot }) => !outside.includes(slot));
+  return [...new Set([systemVolume(guest) ?? "", ...ownVolumes(config, guest)])].filter(
+    (name) => disks.some(({ dataset }) => dataset === name) && !guest.blocker?.volumes.includes(name),
   );
 }

@@ -27,8 +27,12 @@ export async function guestObstacle(cluster: Cluster, guest: GuestSetup): Promis
 export type KnownSpace = Map<string, ReadonlyMap<string, PoolSpace>>;
 
 /** Names a pool that would be low with another point of this guest. The text has no figure, because it becomes an alert. */
-export async function lackOfSpace(cluster: Cluster, guest: GuestSetup, known: KnownSpace) {
-  const volumes = guest.disks.flatMap(({ dataset }) => dataset ?? []);
+export async function lackOfSpace(
+  cluster: Cluster,
+  guest: GuestSetup,
+  volumes: readonly string[],
+  known: KnownSpace,
+) {
   const needs = snapshotNeeds(
     await driver.read(cluster.here, volumes),
     volumes.map((dataset) => ({ dataset })),

@@ -1,10 +1,14 @@
 /** The checks of settings that name files of the node: scripts, snippets, and raw options of QEMU and LXC. */
 
+import { listed } from "../../../format.ts";
 import { unix } from "../../../host/unix-text.ts";
 import { isCloudInit, volumesOf } from "../../../pve/guests/config.ts";
 import type { Snippet } from "../../../pve/guests/snippets.ts";
 import { snippetsOf } from "../../../pve/guests/snippets.ts";
 import { isAvailableOn, isShared } from "../../../pve/guests/storage.ts";
+import { isRecoveredByHa } from "../../../pve/ha/rules.ts";
+import { isThin } from "../../../storage/volume-names.ts";
+import { missingIdLines } from "../../replicas/id-maps.ts";
 import type { Check, Context } from "./context.ts";
 import { whyNotPath } from "./devices.ts";
 import { moveAdvice, whyStorageIsLost, whyStorageIsSilent } from "./storages.ts";
@@ -162,23 +166,19 @@ function omitLines(
   });
 }
 
-/** Each line is "u|g FIRST-INSIDE FIRST-ON-NODE COUNT". Root needs the node's permission for each range. */
-export const checkIdMap: Check = (context, key, value) => {
-  const { name } = context.node;
+/** A failover and its test add the ranges that root lacks. HA and a migration start the container as it is. */
+export const checkIdMap: Check = (context, key) => {
+  const { node, cluster, guest } = context;
   const allowed = context.hardware()?.subIds;
-  for (const line of allowed ? value.split("\n") : []) {
-    const [kind, , first = "", count = ""] = line.split(unix(/\s+/));
-    const ranges =
-      allowed?.filter((range) => range.kind === kind).toSorted((a, b) => a.first - b.first) ?? [];
-    const end = ranges.reduce(
-      (at, range) => (range.first <= at ? Math.max(at, range.first + range.count) : at),
-      Number(first),
-    );
-    if (end < Number(first) + Number(count))
+  const startsAsItIs =
+    context.isPlanned || (isRecoveredByHa(cluster.ha, guest.id) && !guest.pools.some(isThin));
+  for (const [path, lines] of allowed ? missingIdLines(context.settings, allowed) : []) {
+    if (startsAsItIs)
       context.block({
         key,
-        why: `/etc/sub${kind}id on ${name} does not allow its ID mapping "${line}"`,
-        fix: `on ${name}: echo root:${first}:${count} >> /etc/sub${kind}id`,
+        why: `${path} on ${node.name} does not allow its ID mapping`,
+        fix: `on ${node.name}: ${lines.map((line) => `echo ${line} >> ${path}`).join("; ")}`,
       });
+    else context.remarks.add(`for its ID mapping, tailmox adds ${listed(lines)} to ${path} on ${node.name}`);
   }
 };

@@ -87,9 +87,9 @@ test.each([
   }),
 );
 
-test("a guest with a shared disk is not tested, and a guest that merely has the clones' tag is not deleted", () =>
+test("a guest with a shared system disk is not tested, and a guest that merely has the clones' tag is not deleted", () =>
   simulate({}, async (sim) => {
-    await sim.addGuest("100", { replicas: ["pve2"], disks: ["local-zfs", "shared"] });
+    await sim.addGuest("100", { disks: ["shared"] });
     await sim.addGuest("200", { on: "pve2", config: "tags: tailmox-rehearsal\n" });
     expect((await sim.run("pve2", rehearse()))?.guests).toEqual([]);
     expect(sim.runningOn("200")).toEqual(["pve2"]);

@@ -134,9 +134,11 @@ cases("containers", [
   ],
   [
     `${CT}lxc.idmap: u 0 100000 1000\nlxc.idmap: u 1000 1000 1`,
-    'blocked: /etc/subuid on b does not allow its ID mapping "u 1000 1000 1"',
+    "blocked: /etc/subuid on b does not allow its ID mapping",
+    { purpose: "migration" },
   ],
-  [`${CT}lxc.idmap: u 0 100000 1000\nlxc.idmap: u 1000 1000 1`, "starts", { hardware: "subid u 1000 1" }],
+  [`${CT}lxc.idmap: u 0 100000 1000\nlxc.idmap: u 1000 1000 1`, "starts"],
+  [`${CT}lxc.idmap: u 99 99999 1000`, "starts", { purpose: "migration", hardware: "subid u 99999 1" }],
   [`${CT}lxc.cgroup2.cpuset.cpus: 2-5`, "starts without lxc.cgroup2.cpuset.cpus"],
   [
     `${CT}lxc.net.1.type: phys\nlxc.net.1.link: eno2`,

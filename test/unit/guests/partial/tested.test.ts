@@ -1,0 +1,44 @@
+import { expect } from "bun:test";
+import { parseState } from "../../../../src/host/state-file.ts";
+import { readTestFailovers } from "../../../../src/model/records/failover-file.ts";
+import { TESTS_STATE } from "../../../../src/model/records/scheduled-tests.ts";
+import { DAY_MS, skip } from "../restore/scheduled/on-simulator.ts";
+import { belongingsOf, GUESTS, homeWith, it } from "./home.ts";
+
+const HOME = homeWith();
+
+it("setup tests each guest without a question, and says what it lacked", HOME, async (story) => {
+  const { sim, asked, screen } = story;
+  const [report] = await sim.run("pve2", ({ here }) => readTestFailovers(here));
+  expect(report?.guests.map(({ guest, ok }) => ok && guest)).toEqual(Object.keys(GUESTS));
+  expect(report?.guests[3]?.words).toEndWith("(without mp0 and mp1)");
+  expect(asked.filter((question) => /skips this stage|missing/.test(question))).toEqual([]);
+  expect(screen.replace(/\s+/g, " ")).toContain("To start guest 106 on another node, tailmox adds");
+  expect(["u", "g"].map((kind) => sim.node("pve2").read(`/etc/sub${kind}id`))).toEqual([
+    "root:100000:65536\nroot:1200:1\n",
+    "root:100000:65536\nroot:1300:1\n",
+  ]);
+});
+
+it("the weekly test runs each guest, and no clone gets the real data", HOME, async (story) => {
+  const { sim } = story;
+  const before = belongingsOf(story);
+  const clones: string[] = [];
+  sim.interceptors.push((line) => {
+    const id = /^pve2: (?:qm|pct) start (9999\d+)/.exec(line)?.[1];
+    const node = sim.node("pve2");
+    if (id) clones.push(node.read(node.db.guests.get(id)?.path ?? "") ?? "");
+    return undefined;
+  });
+  skip(sim, 7 * DAY_MS);
+  for (let round = 0; round < 3; round++) {
+    await sim.applySettings();
+    await sim.wait(300_000);
+  }
+  const results = parseState(TESTS_STATE, sim.node("pve2").read(TESTS_STATE.path))?.testResults ?? [];
+  expect(results).toMatchObject(Object.keys(GUESTS).map((guest) => ({ guest, outcome: "passed" })));
+  expect(results[0]?.message).toContain("(without mp0)");
+  expect(clones).toHaveLength(results.length);
+  expect(clones.join("")).not.toMatch(/-10\d-disk|\/mnt|\/dev/);
+  expect(belongingsOf(story)).toEqual(before);
+});
