@@ -18,32 +18,70 @@ import { LEFT_CLUSTER_STATE } from "../../src/model/records/left-cluster.ts";
 import { PLANNED_ABSENCE_STATE } from "../../src/model/records/planned-absence.ts";
 import { TUNE_STATE } from "../../src/model/records/tune.ts";
 import { TRIAL_STATE, UPGRADE_STATE } from "../../src/model/records/upgrade.ts";
-import { FILES } from "../../src/model/registry/registry.ts";
+import { STATE_FILES } from "../../src/model/registry/registry.ts";
+import { offeredNames } from "../released/offered.ts";
+import { RELEASED as folder, samplePath, WITH_STORIES } from "../released/recordings.ts";
 import { fakeHost } from "./fake-host.ts";
 
 /**
- * Files as these commits of tailmox wrote them on hosts, from runs in the lab. Both were released: what stands on a host
+ * Files as these commits of tailmox wrote them on hosts, 4ea26a3 and c7967ee in the lab. All were released: what stands on a host
  * is read by every later version, also in the middle of a join or of leaving.
  */
-const folder = join(import.meta.dir, "../data/released");
-
-function hostOf(commit: string) {
+function filesOf(commit: string): Record<string, string> {
   const entries = readdirSync(join(folder, commit), { recursive: true, withFileTypes: true });
   const files = entries
     .filter((entry) => entry.isFile())
     .map((entry) => join(entry.parentPath, entry.name))
     .map((path) => [path.slice(join(folder, commit).length), readFileSync(path, "utf8")]);
-  return fakeHost(Object.fromEntries(files), {}).transport;
+  return Object.fromEntries(files);
+}
+
+function hostOf(commit: string) {
+  return fakeHost(filesOf(commit), {}).transport;
 }
 
 function statesOf(commit: string) {
-  return FILES.flatMap(({ state }) => {
-    const path = join(folder, commit, state?.path.replace("VMID", "100") ?? "none");
-    return state && existsSync(path)
-      ? [[state.path, commit, state, readFileSync(path, "utf8")] as const]
-      : [];
+  return STATE_FILES.flatMap((state) => {
+    const path = samplePath(commit, state);
+    return existsSync(path) ? [[state.path, commit, state, readFileSync(path, "utf8")] as const] : [];
   });
 }
+
+/** The release may still run on another node, where it reads what this one writes. */
+function expectWrittenBack(file: StateFile<unknown>, text: string): void {
+  const written = formatState(file, parseState(file, text));
+  if (file.text) expect(written).toBe(text);
+  else expect(JSON.parse(written)).toMatchObject(JSON.parse(text));
+}
+
+test("every state file has a sample, which docs/releasing.md#record-a-release says how to make", () => {
+  const sampled = readdirSync(folder).flatMap((commit) => statesOf(commit).map(([path]) => path));
+  expect(STATE_FILES.map(({ path }) => path).filter((path) => !sampled.includes(path))).toEqual([]);
+});
+
+/** test/released/record.ts has collected these files from many runs on the simulator. */
+describe.each(WITH_STORIES)("what %s wrote is read", (commit) => {
+  const states = statesOf(commit);
+
+  test("each of its state files is still known", () => {
+    const known = states.map(([path]) => path.replace("VMID", "100"));
+    const recorded = Object.keys(filesOf(commit)).filter((path) => /^\/(?:etc|run|var)\//.test(path));
+    expect(recorded.filter((path) => !known.includes(path))).toEqual([]);
+  });
+
+  test.each(states)("%s is written back with all that %s reads", (_path, _commit, file, text) =>
+    expectWrittenBack(file, text),
+  );
+
+  const names: Record<string, string[]> = JSON.parse(
+    readFileSync(join(folder, commit, "names.json"), "utf8"),
+  );
+  const present = offeredNames();
+
+  test.each(Object.entries(names))("its %s are still known", (kind, recorded) => {
+    expect(recorded.filter((name) => !present[kind]?.includes(name))).toEqual([]);
+  });
+});
 
 describe.each(["4ea26a3", "c7967ee"])("what %s wrote is read", (commit) => {
   const host = hostOf(commit);
@@ -124,11 +162,9 @@ describe("what e4c9c5b4 wrote is read", () => {
     expect(states).toHaveLength(25);
   });
 
-  test.each(states)("%s is written back with all that %s reads", (_path, _commit, file, text) => {
-    const written = formatState(file, parseState(file, text));
-    if (file.text) expect(written).toBe(text);
-    else expect(JSON.parse(written)).toMatchObject(JSON.parse(text));
-  });
+  test.each(states)("%s is written back with all that %s reads", (_path, _commit, file, text) =>
+    expectWrittenBack(file, text),
+  );
 
   test("its lines in /etc/hosts", async () => {
     const restored = await planRestoredHosts(host, "pve1");

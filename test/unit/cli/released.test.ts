@@ -11,16 +11,18 @@ import { run } from "../../../src/host/run.ts";
 import { findService, SERVICES } from "../../../src/services/table.ts";
 import { parse } from "./parse.ts";
 import released from "./released.json" with { type: "json" };
-import latest from "./released-e4c9c5b4.json" with { type: "json" };
+import of79839d48 from "./released-79839d48.json" with { type: "json" };
+import ofE4c9c5b4 from "./released-e4c9c5b4.json" with { type: "json" };
 
 /**
  * Users' scripts call these, so what a version offered works in every later one. released.json was taken from the
  * programs of 4ea26a3, c7967ee, 890053c and a409ce23: each command with its required arguments, each flag with a sample
  * value, each risk, and what that version made of the value. 4ea26a3 had no flag that the later ones lack.
- * released-e4c9c5b4.json has the same for that commit, with the exit status of each error.
+ * Each released-COMMIT.json has the same for that commit, with the exit status of each error.
  */
+const LATER = [ofE4c9c5b4, of79839d48];
 const TAILNET = /^(?:policy|key|devices|service)\b/;
-const OLD_LINES = [released, latest]
+const OLD_LINES = [released, ...LATER]
   .flatMap(({ commands }) => Object.entries<Record<string, unknown>>(commands))
   .flatMap(([line, flags]) =>
     [line, ...(TAILNET.test(line) ? [`tailnet ${line}`] : [])].map((one) => [one, flags] as const),
@@ -107,10 +109,10 @@ describe.each(OLD_LINES)("tailmox %s", (line, flags) => {
 });
 
 test("each error keeps its code and its exit status", () => {
-  expect(ERROR_CODES).toMatchObject(latest.exitCodes);
+  for (const { exitCodes } of LATER) expect(ERROR_CODES).toMatchObject(exitCodes);
 });
 
-test.each([...new Set([...released.topics, ...latest.topics])])(
+test.each([...new Set([released, ...LATER].flatMap(({ topics }) => topics))])(
   "tailmox help %s still shows a page",
   async (topic) => {
     expect(await parse(["help", topic])).toMatchObject({ name: "help", args: [topic] });
