@@ -6,7 +6,7 @@ import { bridgeOf, wiringOn } from "../../model/guests/wiring.ts";
 import { assessGuest, withGuest } from "../../model/placement/assess.ts";
 import type { Obstacle } from "../../model/placement/assessment.ts";
 import { type NodeFacts, readNodeFacts } from "../../model/placement/node-facts.ts";
-import type { AdjustmentRecord } from "../../model/records/adjustments.ts";
+import { type AdjustmentRecord, isRecordOf } from "../../model/records/adjustments.ts";
 import type { NetworkTable } from "../../model/records/network.ts";
 import { planSnippets } from "../../model/replicas/snippets.ts";
 import { withSettings } from "../../pve/guests/edit-config.ts";
@@ -74,6 +74,13 @@ export async function readDestination(
     homes.set(guest.home, home);
     return home;
   };
+  // An optional device stays in the configuration during a failover, and still means the device of this node.
+  const isOwnRawSetting = (guest: GuestSetup, key: string) => {
+    const { original } = records.findLast((one) => one.node === node.name && isRecordOf(one, guest)) ?? {};
+    if (!key.startsWith("lxc.") || original?.[key] !== guest.settings.get(key)) return false;
+    const { obstacles } = assessGuest(clusterFacts, guest, facts, { purpose: "migration", origin: node.name });
+    return !obstacles.some((one) => one.key === key);
+  };
   return {
     node,
     network,
@@ -113,9 +120,8 @@ export async function readDestination(
         },
       );
       // A setting that the failback replaces, such as a card on the other site's bridge, is never used on this node.
-      const left = obstacles.filter(
-        ({ key }) => !failback?.changes.some((one) => one.key === key && isCurrent(one)),
-      );
+      const isReplaced = (key: string) => failback?.changes.some((one) => one.key === key && isCurrent(one));
+      const left = obstacles.filter(({ key }) => !isReplaced(key) && !(failback && isOwnRawSetting(guest, key)));
       if (left.length > 0)
         throw refusal(
           guest,

@@ -34,7 +34,7 @@ const container = (id: number, mounts: string, rest = "") =>
   `hostname: ct${id}\nmemory: 512\n${mounts}onboot: 1\nrootfs: local-lvm:vm-${id}-disk-0,size=1G\n${rest}`;
 
 export const GUESTS = {
-  100: container(100, "mp0: /mnt/films,mp=/films\n"),
+  100: container(100, "mp0: /mnt/films,mp=/films\n", "lxc.mount.entry: /dev/ttyACM0 dev/ttyACM0 none bind,optional,create=file\n"),
   101: container(101, "mp0: barn:subvol-101-disk-0,mp=/data,size=1G\n", "unused0: barn:subvol-101-disk-1\n"),
   102: container(
     102,
