@@ -19,6 +19,7 @@ const DEFAULT_POOL = `${GROUP}/data`;
 export const DISK_BYTES = 2 ** 30;
 /** What each volume takes of its pool's metadata. */
 const METADATA_BYTES = 8_192;
+export const EXTENT_BYTES = 4 * 2 ** 20;
 const LONGEST_NAME = 127;
 
 export type Lv = Volume & { size: number; readonly lv: LvState };
@@ -118,7 +119,12 @@ type LvOptions = Partial<LvState & Pick<Lv, "data" | "size">>;
 export function createLv(node: SimNode, path: string, options: LvOptions = {}): Lv {
   const { data = ["empty"], size = DISK_BYTES, ...state } = options;
   assertFreeName(node, path);
-  const volume = { data, size, snapshots: [], lv: { ...newState(node, path), ...state } };
+  const volume = {
+    data,
+    size: Math.ceil(size / EXTENT_BYTES) * EXTENT_BYTES,
+    snapshots: [],
+    lv: { ...newState(node, path), ...state },
+  };
   if (isFull(node, volume.lv.pool))
     throw new Exit(
       `  Cannot create new thin volume, free space in thin pool ${volume.lv.pool} reached threshold.`,

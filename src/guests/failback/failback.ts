@@ -20,6 +20,7 @@ import {
   withStartDelays,
 } from "./plan.ts";
 import { planRunning } from "./running.ts";
+import { findServed, untilServed } from "./served.ts";
 import { planUndo } from "./undo.ts";
 
 export interface FailbackOptions extends Selection, MigrationOptions, Consent {
@@ -77,6 +78,9 @@ export async function failBack(cluster: Cluster, options: FailbackOptions, ui: U
     saved,
     ...(isOffline && { isOffline }),
   }));
+  const refused = ready.filter(({ guest }) => plan.staying.some((one) => one.guest === guest.id));
+  const served = await findServed(cluster, refused, moves);
+  const remaining = left.filter((one) => !served.some(({ guest }) => guest.id === one.guest));
   if (steps.length === 0) return { outcome: "nothing to do", guests, left };
   const shown = {
     title: options.undo ? "Plan: undo the failover" : "Plan: fail back",
@@ -85,7 +89,11 @@ export async function failBack(cluster: Cluster, options: FailbackOptions, ui: U
     losses: [
       ...direct.flatMap(({ losses }) => losses),
       ...plan.losses,
-      ...left.map(({ guest, why }) => `!! Guest ${guest} does not fail back: ${why}.`),
+      ...served.map(
+        ({ guest, storage, server }) =>
+          `Guest ${guest.id} follows with a plan of its own, once guest ${server} serves the storage ${storage} again.`,
+      ),
+      ...remaining.map(({ guest, why }) => `!! Guest ${guest} does not fail back: ${why}.`),
     ],
   };
   if (!(await agreed(shown, options, ui))) return { outcome: "dry run", guests, left };
@@ -93,7 +101,15 @@ export async function failBack(cluster: Cluster, options: FailbackOptions, ui: U
     throw afterChanges(error, "E_GUEST_FAILED");
   });
   const done = options.undo ? "undone" : "failed back";
-  return { outcome: guests.length > 0 ? done : "nothing to do", guests, left };
+  if (served.length === 0) return { outcome: guests.length > 0 ? done : "nothing to do", guests, left };
+  const waiting = ui.progress.phase("Storages", "waiting for the guests that serve them");
+  await untilServed(cluster, served);
+  waiting.ok("the wait has ended");
+  const ids = served.map(({ guest }) => guest.id);
+  const next = await failBack(cluster, { ...options, guests: ids }, ui).catch((error: unknown) => {
+    throw afterChanges(error, "E_GUEST_FAILED");
+  });
+  return { outcome: done, guests: [...guests, ...next.guests], left: [...remaining, ...next.left] };
 }
 
 function guestsIn({ moves, staying }: FailbackPlan): string[] {

@@ -78,7 +78,10 @@ export async function readDestination(
   const isOwnRawSetting = (guest: GuestSetup, key: string) => {
     const { original } = records.findLast((one) => one.node === node.name && isRecordOf(one, guest)) ?? {};
     if (!key.startsWith("lxc.") || original?.[key] !== guest.settings.get(key)) return false;
-    const { obstacles } = assessGuest(clusterFacts, guest, facts, { purpose: "migration", origin: node.name });
+    const { obstacles } = assessGuest(clusterFacts, guest, facts, {
+      purpose: "migration",
+      origin: node.name,
+    });
     return !obstacles.some((one) => one.key === key);
   };
   return {
@@ -121,7 +124,9 @@ export async function readDestination(
       );
       // A setting that the failback replaces, such as a card on the other site's bridge, is never used on this node.
       const isReplaced = (key: string) => failback?.changes.some((one) => one.key === key && isCurrent(one));
-      const left = obstacles.filter(({ key }) => !isReplaced(key) && !(failback && isOwnRawSetting(guest, key)));
+      const left = obstacles.filter(
+        ({ key }) => !isReplaced(key) && !(failback && isOwnRawSetting(guest, key)),
+      );
       if (left.length > 0)
         throw refusal(
           guest,

@@ -95,16 +95,21 @@ export function findCorrections(
         !replica.snapshots.some((one) => one.name === name && (one.created ?? takenAt) >= takenAt),
     );
   });
-  const sizes = disksIn(guest.settings).flatMap(({ volume: { slot, role, options }, replica: { size } }) => {
+  const sizes = disksIn(guest.settings).flatMap(({ volume, replica: { size } }) => {
+    const { slot, role, options } = volume;
     const was = options.get("size");
     if (role === "firmware" || was === undefined || !size) return [];
-    // Proxmox rounds a volume up to whole mebibytes.
-    if (Math.abs(size - sizeOf({ options })) < 2 ** 20) return [];
+    // Proxmox rounds a volume up to whole mebibytes, and LVM to whole extents, which have 4 MiB by default.
+    const surplus = size - sizeOf({ options });
+    if (surplus > -MIB && surplus < (isThin(nameOf(replicas.storages, volume) ?? "") ? 4 : 1) * MIB)
+      return [];
     const is = formatSize(size);
     return { key: slot, was, is, value: withProperty(guest.settings.get(slot) ?? "", "size", is) };
   });
   return { snapshots, sizes };
 }
+
+const MIB = 2 ** 20;
 
 const UNITS = ["", "K", "M", "G", "T"];
 

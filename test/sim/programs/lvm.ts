@@ -4,6 +4,7 @@ import { THIN_JOBS_FILE } from "../../../src/pve/files/job-files.ts";
 import {
   assertClosed,
   createLv,
+  EXTENT_BYTES,
   isOpen,
   lvOn,
   lvsOn,
@@ -17,7 +18,6 @@ import { bytesIn, type Call, Exit, type Program, type SimNode } from "../world.t
 
 /* LVM's commands, and the scripts in src/storage/thin/ that run them. Source: docs/facts/lvm-thin.md. */
 
-const EXTENT_BYTES = 4 * 2 ** 20;
 const COMMAND_MS = 100;
 
 const valued = (short: string) => ({ type: "string", short }) as const;

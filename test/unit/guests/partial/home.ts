@@ -2,7 +2,7 @@
 
 import { expect, test } from "bun:test";
 import { diagnoseCluster } from "../../../../src/health/doctor.ts";
-import { allVolumesOf } from "../../../../src/pve/guests/config.ts";
+import { allVolumesOf, isReplicated } from "../../../../src/pve/guests/config.ts";
 import { DEFAULT_STORAGES, type Home } from "../../../sim/homes.ts";
 import type { Simulator } from "../../../sim/simulator.ts";
 import { findVolume, kindOf } from "../../../sim/storages.ts";
@@ -34,7 +34,11 @@ const container = (id: number, mounts: string, rest = "") =>
   `hostname: ct${id}\nmemory: 512\n${mounts}onboot: 1\nrootfs: local-lvm:vm-${id}-disk-0,size=1G\n${rest}`;
 
 export const GUESTS = {
-  100: container(100, "mp0: /mnt/films,mp=/films\n", "lxc.mount.entry: /dev/ttyACM0 dev/ttyACM0 none bind,optional,create=file\n"),
+  100: container(
+    100,
+    "mp0: /mnt/films,mp=/films\n",
+    "lxc.mount.entry: /dev/ttyACM0 dev/ttyACM0 none bind,optional,create=file\n",
+  ),
   101: container(101, "mp0: barn:subvol-101-disk-0,mp=/data,size=1G\n", "unused0: barn:subvol-101-disk-1\n"),
   102: container(
     102,
@@ -90,12 +94,15 @@ export function textOf({ nodes }: Simulator, id: string): string {
   return node?.read(node.db.guests.get(id)?.path ?? "") ?? "";
 }
 
-/** The configurations, and what each volume other than a system disk contains on pve1. */
+/** The configurations, and what each volume that is not replicated contains on pve1. */
 export function belongingsOf({ sim, guests }: Story) {
   const home = sim.node("pve1");
   const volids = guests
     .flatMap(({ config }) => allVolumesOf(config))
-    .flatMap(({ volid }) => (kindOf(home, volid) && !/^local-lvm:.*disk-0$/.test(volid) ? volid : []));
+    .filter(
+      (volume) => kindOf(home, volume.volid) && (volume.storageId !== "local-lvm" || !isReplicated(volume)),
+    )
+    .map(({ volid }) => volid);
   return {
     configs: guests.map(({ id }) => textOf(sim, id).replace(/^vmgenid: .*\n/m, "")),
     volumes: Object.fromEntries(volids.map((volid) => [volid, findVolume(home, volid)?.data])),

@@ -1,4 +1,5 @@
 import { expect, test } from "bun:test";
+import { RESTORE_POINTS } from "../../../../src/model/settings/keys.ts";
 import { parseGuestConfig } from "../../../../src/pve/guests/config.ts";
 import { createVolumes } from "../../../sim/furnish.ts";
 import { type GuestSpec, type Simulator, simulate } from "../../../sim/simulator.ts";
@@ -6,9 +7,11 @@ import { STORAGES } from "../../../sim/storage-config.ts";
 import { findVolume } from "../../../sim/storages.ts";
 import { addThinStorage } from "../../../sim/thin-pools.ts";
 import { failback } from "../failback/simulated.ts";
-import { disabledJobs, records } from "../failover/on-simulator.ts";
+import { disabledJobs, failover, records } from "../failover/on-simulator.ts";
 import { on } from "../failover/on-thin.ts";
 import { bringBack, failOverFrom } from "../migrate/failed-over.ts";
+import { set, timer } from "../restore/scheduled/on-simulator.ts";
+import { byHand, dataOf, pointsOf, restoring } from "../restore/with-points.ts";
 import { textOf } from "./home.ts";
 
 const SPACE = { totalBytes: 2 ** 40, otherBytes: 0 };
@@ -130,4 +133,42 @@ it("a disk that another guest has left at home outlasts the deletion of its owne
   await sim.run("pve3", failback());
   expect([sim.runningOn("100"), textOf(sim, "100")]).toEqual([["pve1"], text]);
   expect(dataAtHome(sim, "barn:vm-101-disk-1")).toEqual(["barn:vm-101-disk-1"]);
+});
+
+it("a snapshot that a failover has taken from the guest can be restored without its other disk", async (sim) => {
+  const volid = "barn:vm-100-disk-1";
+  await addWith(sim, "100", `scsi1: ${volid},replicate=0\n`, { disks: ["local-lvm"] });
+  await byHand(sim, "snapshot", "100", "one");
+  const [system] = dataOf(sim);
+  sim.write("100");
+  const [, data] = dataOf(sim);
+  await failOverFrom(sim);
+  await bringBack(sim);
+  await sim.run("pve3", failback());
+  await sim.run("pve1", restoring("one"));
+  expect<unknown>(dataOf(sim)).toEqual([system, data]);
+});
+
+it("a failover to a restore point starts the guest without the disk, and the failback attaches it", async (sim) => {
+  await addWith(sim, "100", "scsi1: barn:vm-100-disk-1,size=1G\n", { disks: ["local-lvm"] });
+  await set(sim, RESTORE_POINTS, "keep-daily=2");
+  await timer(sim);
+  const [system] = dataOf(sim);
+  sim.write("100");
+  await sim.runJob("100-thin0");
+  const [, data] = dataOf(sim);
+  const from = (await pointsOf(sim)).find(({ kind }) => kind === "scheduled")?.name;
+  await sim.crash("pve1");
+  await sim.run("pve3", failover({ from, acceptRisks: ["missing-data"] }));
+  expect<unknown>(dataOf(sim)).toEqual([system]);
+  await bringBack(sim);
+  await sim.run("pve3", failback());
+  expect<unknown>(dataOf(sim)).toEqual([system, data]);
+});
+
+it("--yes alone does not start a guest without its data", async (sim) => {
+  await addWith(sim, "100", "scsi1: barn:vm-100-disk-1,size=1G\n", { disks: ["local-lvm"] });
+  await sim.crash("pve1");
+  const { left } = await sim.run("pve3", failover());
+  expect([left[0]?.why, sim.runningOn("100")]).toEqual([expect.stringContaining("missing-data"), []]);
 });

@@ -1,5 +1,6 @@
 import { expect } from "bun:test";
 import { ADJUSTMENTS_FILE } from "../../../../src/model/records/adjustments.ts";
+import { readHome } from "../../../sim/homes.ts";
 import { loseHome, returnHome, type Story } from "../../setup/home-story.ts";
 import { failback } from "../failback/simulated.ts";
 import { belongingsOf, expectNoAdviceToDelete, GUESTS, homeWith, it, skipping } from "./home.ts";
@@ -44,3 +45,23 @@ it("--undo gives everything back too", homeWith(), async (story) => {
   expect((await story.sim.run("pve2", failback({ undo: true }))).left).toEqual([]);
   expectHome(story, before);
 });
+
+for (const name of ["one-big-data-pool", "nas-in-a-guest"])
+  it(`${name}: one failback returns every guest as it was`, readHome(name), async (all) => {
+    const story = { ...all, guests: all.guests.filter(({ isOnThin, isRouter }) => isOnThin && !isRouter) };
+    const before = await awayAndBack(story);
+    expect((await story.sim.run("pve2", failback())).left).toEqual([]);
+    expectHome(story, before);
+  });
+
+it(
+  "a failover adds the ID ranges that no test has added",
+  homeWith({ 106: `${GUESTS[106]}tags: tailmox-no-test\n` }),
+  async (story) => {
+    const away = story.sim.node("pve2");
+    expect(away.read("/etc/subuid")).not.toContain("1200");
+    expect((await loseHome(story)).started).toEqual(["106"]);
+    expect(story.sim.output.join("\n")).toContain("tailmox adds root:1200:1 to /etc/subuid on pve2");
+    expect(away.read("/etc/subuid")).toEndWith("\nroot:1200:1\n");
+  },
+);

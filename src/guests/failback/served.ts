@@ -1,0 +1,47 @@
+/** A guest may have left a disk on a NAS that is itself a guest. It can only be planned once that guest is back. */
+
+import { assertNotStopped } from "../../host/interrupt.ts";
+import { waitFor } from "../../host/run.ts";
+import type { Cluster } from "../../model/cluster.ts";
+import { readClusterFacts } from "../../model/guests/cluster-facts.ts";
+import { leftOutOn } from "../../model/guests/left-out.ts";
+import { readAdjustments } from "../../model/records/adjustments.ts";
+import { backingOf, servingGuests } from "../../model/storages/locate.ts";
+import { listVolumes, storageOf } from "../../pve/guests/storage.ts";
+import type { Returning } from "./find.ts";
+
+export interface Served extends Returning {
+  readonly storage: string;
+  readonly server: string;
+}
+
+/** Those of `guests` that have left a disk on a storage which one of the `moving` guests serves. */
+export async function findServed(
+  { here }: Cluster,
+  guests: readonly Returning[],
+  moving: readonly Returning[],
+): Promise<Served[]> {
+  if (guests.length === 0 || moving.length === 0) return [];
+  const [facts, records] = await Promise.all([readClusterFacts(here), readAdjustments(here)]);
+  return guests.flatMap((one) => {
+    const volids = leftOutOn(records, one.guest, one.target)?.volumes ?? [];
+    const served = volids
+      .flatMap((volid) => storageOf(facts.storages, volid) ?? [])
+      .flatMap((storage) =>
+        servingGuests(backingOf(facts, storage)).map((server) => ({ ...one, storage: storage.id, server })),
+      );
+    return served.find(({ server }) => moving.some(({ guest }) => guest.id === server)) ?? [];
+  });
+}
+
+/** A NAS takes minutes to boot. If it takes longer, the next plan reports its storage. */
+const BOOT_MS = 10 * 60_000;
+
+export async function untilServed(cluster: Cluster, served: readonly Served[]): Promise<void> {
+  await waitFor(BOOT_MS, 10_000, async () => {
+    assertNotStopped();
+    for (const { target, storage } of served)
+      if (typeof (await listVolumes(await cluster.node(target), target, storage)) === "string") return false;
+    return true;
+  });
+}
