@@ -3,15 +3,27 @@ import {
   allVolumesOf,
   type GuestConfig,
   type GuestVolume,
+  nextSettings,
   propertiesOf,
   sizeOf,
   snapshotNames,
   volumesOf,
 } from "../../src/pve/guests/config.ts";
+import { isoPathOf, pciAddress, wordsOf } from "./guest-needs.ts";
+import { POOL_BYTES } from "./pool-space.ts";
 import { HARDWARE } from "./programs/node-facts.ts";
 import { takeOnDisk } from "./programs/snapshots.ts";
 import { takeSnapshot } from "./programs/zfs.ts";
-import { allocate, findVolume, isOnThin, keyOf, kindOf, placeOf } from "./storages.ts";
+import {
+  allocate,
+  datasetOf,
+  findVolume,
+  hasZfsDataset,
+  isOnThin,
+  keyOf,
+  kindOf,
+  placeOf,
+} from "./storages.ts";
 import { DISK_BYTES, lvOn } from "./thin-pools.ts";
 import type { SimNode } from "./world.ts";
 
@@ -22,11 +34,15 @@ export function createVolumes(
   node: SimNode,
   config: GuestConfig,
   dataOf: (volume: GuestVolume, size: number) => readonly string[],
+  isWanted: (volume: GuestVolume) => boolean = () => true,
 ): void {
-  for (const volume of allVolumesOf(config)) {
+  for (const volume of allVolumesOf(config).filter(isWanted)) {
     const { volid } = volume;
     if (!kindOf(node, volid) || findVolume(node, volid)) continue;
     const size = sizeOf(volume) || DISK_BYTES;
+    const dataset = datasetOf(node, volume.storageId ?? "");
+    if (dataset && !hasZfsDataset(node, dataset))
+      node.zfsPools.set(dataset.replace(/\/.*/, ""), { totalBytes: POOL_BYTES, otherBytes: 0 });
     allocate(node, volid, { data: dataOf(volume, size), snapshots: [], size });
     if (placeOf(node, volid)[0] !== node.volumes) continue;
     const key = keyOf(node, volid);
@@ -43,13 +59,16 @@ export function createVolumes(
 }
 
 /** Creates the directories of bind mounts and the devices, and allows the ID mappings. */
-export function createHostParts(node: SimNode, { settings }: GuestConfig): void {
+export function createHostParts(node: SimNode, config: GuestConfig, withOptional = true): void {
+  const settings = new Map([...config.settings, ...nextSettings(config)]);
   const append = (path: string, line: string) => node.write(path, `${node.read(path) ?? ""}${line}\n`);
   const create = (path: string, isDirectory: boolean) => {
     if (!node.has(path)) node.write(isDirectory ? `${path}/data` : path, `of ${node.name}`);
   };
-  for (const { volid, role } of volumesOf({ settings }))
-    if (volid.startsWith("/")) create(volid, role === "mount" && !volid.startsWith("/dev/"));
+  for (const volume of volumesOf({ settings })) {
+    const path = volume.volid.startsWith("/") ? volume.volid : isoPathOf(node, volume);
+    if (path) create(path, volume.role === "mount" && !path.startsWith("/dev/"));
+  }
   for (const [key, value] of settings) {
     const properties = propertiesOf(value, "host");
     const [host = "", rom] = [properties.get("host") ?? properties.get("path"), properties.get("romfile")];
@@ -61,15 +80,8 @@ export function createHostParts(node: SimNode, { settings }: GuestConfig): void 
     if (rom) create(`/usr/share/kvm/${rom}`, false);
   }
   for (const [source = "", , , options = ""] of wordsOf(settings.get("lxc.mount.entry")))
-    if (source.startsWith("/")) create(source, !options.includes("create=file"));
+    if (source.startsWith("/") && (withOptional || !options.includes("optional")))
+      create(source, !options.includes("create=file"));
   for (const [kind, , first, count] of wordsOf(settings.get("lxc.idmap")))
     if (Number(first) < 100_000) append(`/etc/sub${kind}id`, `root:${first}:${count}`);
 }
-
-/** The words of each line of one of LXC's own settings. */
-export const wordsOf = (value: string | undefined) =>
-  value?.split("\n").map((line) => line.split(/\s+/)) ?? [];
-
-/** The domain may be left out, and an address without a function means all functions. */
-export const pciAddress = (given: string) =>
-  given.replace(/^(?=\w+:\w+(?:\.|$))/, "0000:").replace(/:\w+$/, "$&.0");

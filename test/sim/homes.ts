@@ -152,7 +152,6 @@ function setHardware(node: SimNode, { cpus = 32, memoryGib = 128 }: Home): void 
   // Proxmox itself takes about 1.5 GiB.
   const [total, available] = [memoryGib * 2 ** 20, (memoryGib - 1.5) * 2 ** 20];
   node.write("/proc/meminfo", `MemTotal: ${total} kB\nMemAvailable: ${available} kB\n`);
-  node.write("/dev/net/tun", "");
 }
 
 /** Returns the function that sets how much it holds beside the guests' volumes. */

@@ -20,6 +20,7 @@ import { NETWORK_FILE, NETWORK_STATE } from "../../src/model/records/network.ts"
 import { TEST_UNIT } from "../../src/model/records/scheduled-tests.ts";
 import { SETTINGS_STATE } from "../../src/model/records/settings.ts";
 import { untilTestsGiveWay } from "../../src/model/test-failovers.ts";
+import { type GuestVolume, parseGuestConfig } from "../../src/pve/guests/config.ts";
 import { kindOfJob } from "../../src/pve/replication/jobs.ts";
 import { applySettings } from "../../src/settings/apply.ts";
 import { isShortRun, shortened } from "../slice.ts";
@@ -27,9 +28,10 @@ import { cardLine, macOf } from "./cards.ts";
 import { VirtualClock } from "./clock.ts";
 import { Database, MASTER_CONF } from "./database.ts";
 import { reuseForecasts } from "./forecasts.ts";
+import { createHostParts, createVolumes } from "./furnish.ts";
 import { tableOf } from "./guest-network.ts";
 import { commandList } from "./processes.ts";
-import { pausedGuests, startGuest } from "./programs/guests.ts";
+import { beginStart, configOn, pausedGuests } from "./programs/guests.ts";
 import { HA_RESOURCES } from "./programs/ha.ts";
 import { JOBS, ownJob, runJob, withGuestLock } from "./programs/replication.ts";
 import { applyInTurn, untilApplied } from "./programs/settings.ts";
@@ -89,7 +91,10 @@ export interface GuestSpec {
   readonly schedule?: string;
   /** Gives it the card net0 on vmbr0, with `macOf(id)` and this address. */
   readonly address?: string;
-  /** More lines of its configuration. */
+  /**
+   * More lines of its configuration. Its node gets the directories and devices that these need, and the volumes that
+   * are not on LVM-thin, "local-zfs" or "shared".
+   */
   readonly config?: string;
 }
 
@@ -255,7 +260,13 @@ export class Simulator extends World {
       `/etc/pve/nodes/${on}/${kind === "vm" ? "qemu-server" : "lxc"}/${id}.conf`,
       `memory: 512\nonboot: 1\n${lines.join("")}${spec.config ?? ""}`,
     );
-    if (spec.running !== false) startGuest(node, id);
+    const config = parseGuestConfig(configOn(node, id).text);
+    const isElsewhere = ({ volid }: GuestVolume) =>
+      !/^(?:local-zfs|shared):/.test(volid) && !isOnThin(node, volid);
+    createVolumes(node, config, () => ["empty"], isElsewhere);
+    createHostParts(node, config, false);
+    // Pending changes stay, as if they had been made after the start.
+    if (spec.running !== false) beginStart(node, id)();
     if (spec.ha)
       append(HA_RESOURCES, `${kind}: ${id}\n\tstate ${spec.running === false ? "stopped" : "started"}\n\n`);
     for (const [index, target] of replicas.entries()) {
@@ -420,6 +431,7 @@ const SHARED_STORAGE = "rbd: shared\n\tpool guests\n\tcontent images,rootdir\n";
 
 const NODE_FILES = {
   "/etc/os-release": 'VERSION_ID="13"\nVERSION_CODENAME=trixie\n',
+  ...Object.fromEntries(["net/tun", "fuse", "kvm", "null"].map((name) => [`/dev/${name}`, ""])),
   "/etc/subuid": "root:100000:65536\n",
   "/etc/subgid": "root:100000:65536\n",
   "/proc/1/stat": `1 (systemd) ${"0 ".repeat(20)}`,

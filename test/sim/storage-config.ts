@@ -31,6 +31,12 @@ export function assertEnabledOn(node: SimNode, storage: string): void {
     throw new Exit(`storage '${storage}' is not available on node '${node.name}'`, 255);
 }
 
+export function assertContent(node: SimNode, storage: string, content: "images" | "rootdir"): void {
+  const section = sectionOf(node, storage);
+  if (section && !listOf(setting(section, "content") ?? content).includes(content))
+    throw new Exit(`content type '${content}' is not available on storage '${storage}'`, 255);
+}
+
 const SHARED_TYPES = ["nfs", "cifs", "cephfs", "glusterfs", "rbd", "iscsi", "iscsidirect", "zfs", "pbs"];
 
 export function isShared(section: Section): boolean {

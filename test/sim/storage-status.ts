@@ -1,10 +1,17 @@
 import { isOn, type Section, setting } from "../../src/pve/files/section-file.ts";
 import { zfsSpaceOf } from "./pool-space.ts";
 import { isOnline } from "./programs/network-storages.ts";
-import { directoryOf, isEnabledOn, isShared, sectionsIn } from "./storage-config.ts";
+import {
+  assertEnabledOn,
+  directoryOf,
+  isEnabledOn,
+  isShared,
+  sectionOf,
+  sectionsIn,
+} from "./storage-config.ts";
 import { hasZfsDataset } from "./storages.ts";
 import { thinPoolOf, usageOf } from "./thin-pools.ts";
-import { bytesIn, type SimNode, type Space } from "./world.ts";
+import { bytesIn, Exit, type SimNode, type Space } from "./world.ts";
 
 /* What `pvesm status` knows: whether a storage works on a node, and how full it is. */
 
@@ -35,6 +42,15 @@ export function spaceOn(node: SimNode, section: Section): { total: number; used:
 }
 
 const rootOf = (node: SimNode) => node.fileSystems.get("/var/lib/vz") ?? ROOMY;
+
+/** Tests need not define the installer's storages. */
+export function assertActive(node: SimNode, storage: string): void {
+  const section = sectionOf(node, storage);
+  if (!section && !["local-zfs", "local-lvm", "shared"].includes(storage))
+    throw new Exit(`storage '${storage}' does not exist`, 255);
+  assertEnabledOn(node, storage);
+  if (section && !spaceOn(node, section)) throw new Exit(`could not activate storage '${storage}'`, 255);
+}
 
 /** The answer to `pvesh get /nodes/NODE/storage`. */
 export function listStorages(node: SimNode) {

@@ -35,14 +35,7 @@ export function kindOf(node: SimNode, volid: string): "thin" | "zfs" | "director
   return section && directoryOf(section) ? "directory" : undefined;
 }
 
-export function isSimulated(node: SimNode, volid: string): boolean {
-  if (/^(?:local-zfs|shared):/.test(volid) || isOnThin(node, volid)) return true;
-  const kind = kindOf(node, volid);
-  const [pool = ""] = datasetOf(node, storageOf(volid))?.split("/") ?? [];
-  return node.world.nodes.some((one) =>
-    kind === "zfs" ? one.zfsPools.has(pool) : kind && placeOf(one, volid, node)[0].has(keyOf(node, volid)),
-  );
-}
+export const isSimulated = (node: SimNode, volid: string) => kindOf(node, volid) !== undefined;
 
 /** The key of a volume in `SimNode.volumes`, `SimNode.images` or `World.shared`. */
 export function keyOf(node: SimNode, volid: string): string {
@@ -56,10 +49,10 @@ export function keyOf(node: SimNode, volid: string): string {
 }
 
 /** Where the volume with this ID is kept. */
-export function placeOf(node: SimNode, volid: string, as = node): readonly [Map<string, Volume>, string] {
-  const kind = kindOf(as, volid);
+export function placeOf(node: SimNode, volid: string): readonly [Map<string, Volume>, string] {
+  const kind = kindOf(node, volid);
   const volumes = kind === "shared" ? node.world.shared : kind === "directory" ? node.images : node.volumes;
-  return [volumes, keyOf(as, volid)];
+  return [volumes, keyOf(node, volid)];
 }
 
 export function findVolume(node: SimNode, volid: string): Volume | undefined {
@@ -92,17 +85,26 @@ export function volidsOn(node: SimNode): string[] {
 }
 
 /** The ID of a guest's next disk. On LVM, a number is taken if any name in the volume group contains that disk's name. */
-export function nextVolid(node: SimNode, storage: string, id: string, isContainer: boolean): string {
-  const pool = thinPoolOf(node, storage);
+export function nextVolid(
+  node: SimNode,
+  storage: string,
+  id: string,
+  isContainer: boolean,
+  format = "raw",
+): string {
+  const [pool, section] = [thinPoolOf(node, storage), sectionOf(node, storage)];
+  const hasFiles = section && directoryOf(section) !== undefined;
+  const volidOf = (prefix: string, number: number, suffix = format) =>
+    `${storage}:${hasFiles ? `${id}/${prefix}-${id}-disk-${number}.${suffix}` : `${prefix}-${id}-disk-${number}`}`;
   const isTaken = (number: number) =>
     pool
       ? lvsOn(node).some((path) => path.match(`^${dirname(pool)}/.*(?:vm|base)-${id}-disk-${number}(?!\\d)`))
       : ["vm", "subvol", "base", "basevol"].some((one) =>
-          findVolume(node, `${storage}:${one}-${id}-disk-${number}`),
+          ["raw", "qcow2", "vmdk"].some((suffix) => findVolume(node, volidOf(one, number, suffix))),
         );
   let number = 0;
   while (isTaken(number)) number += 1;
-  return `${storage}:${storage === "local-zfs" && isContainer ? "subvol" : "vm"}-${id}-disk-${number}`;
+  return volidOf(datasetOf(node, storage) && isContainer ? "subvol" : "vm", number);
 }
 
 /** Only LVM-thin keeps the size, which it takes from the disk's options. */

@@ -1,38 +1,61 @@
 import { allVolumesOf, type GuestConfig } from "../../src/pve/guests/config.ts";
 import { assertEnabledOn } from "./storage-config.ts";
-import { allocate, findVolume, freeVolume, isOnThin, keyOf, nextVolid, storageOf } from "./storages.ts";
-import { lvOn } from "./thin-pools.ts";
+import {
+  allocate,
+  findVolume,
+  freeVolume,
+  isOnThin,
+  keyOf,
+  kindOf,
+  nextVolid,
+  openVolume,
+  storageOf,
+} from "./storages.ts";
+import { DISK_BYTES, lvOn } from "./thin-pools.ts";
 import { bytesIn, Exit, type SimNode } from "./world.ts";
 
-/* Proxmox migrates a disk on LVM-thin as a full copy, and cannot take its snapshots along. */
+/* Proxmox migrates a disk on LVM-thin or in a directory as a full copy. Only a qcow2 image takes its snapshots along. */
 
 /** `storageMap` is the value of --targetstorage. Returns the new ID of each volume, and leaves the originals. */
-export function copyThinDisks(
+export function copyWholeDisks(
   [source, target]: readonly [SimNode, SimNode],
   id: string,
   config: GuestConfig,
   storageMap: string,
 ): Map<string, string> {
-  const thinIn = (one: GuestConfig) => allVolumesOf(one).filter(({ volid }) => isOnThin(source, volid));
+  const disksIn = (one: GuestConfig) =>
+    allVolumesOf(one).filter(({ volid }) => ["thin", "directory"].includes(kindOf(source, volid) ?? ""));
   const snapshots = new Map([...config.sections].filter(([name]) => !/pending|:/i.test(name)));
-  const [blocker] = thinIn({ ...config, settings: new Map(), sections: snapshots });
+  const blocker = disksIn({ ...config, settings: new Map(), sections: snapshots }).find(
+    ({ volid }) => source.running.has(id) || !volid.endsWith(".qcow2"),
+  );
   if (blocker)
     throw new Exit(`can't migrate local disk '${blocker.volid}': non-migratable snapshot exists`, 255);
   const copies = new Map<string, string>();
   try {
-    for (const { volid, slot, role, isCdrom } of thinIn(config)) {
+    for (const { volid, slot, role, isCdrom } of disksIn(config)) {
+      if (copies.has(volid)) continue;
       const storage = mapped(storageMap, storageOf(volid));
       const same = volid.replace(/^[^:]+/, storage);
       const isMirrored = source.running.has(id) && role !== "unused" && !isCdrom && slot !== "tpmstate0";
       assertEnabledOn(target, storage);
-      if (!isMirrored && !isOnThin(target, same))
-        throw new Exit("cannot migrate from storage type 'lvmthin' to 'zfspool'", 255);
+      if (!isMirrored && kindOf(target, same) === "zfs")
+        throw new Exit(
+          `cannot migrate from storage type '${isOnThin(source, volid) ? "lvmthin" : "dir"}' to 'zfspool'`,
+          255,
+        );
       // The target allocates a new disk for QEMU's mirror, whereas an import keeps a name that is free.
-      const copy = isMirrored || findVolume(target, same) ? nextVolid(target, storage, id, false) : same;
-      const { data, size, lv } = lvOn(source, keyOf(source, volid));
+      const isRenamed =
+        isMirrored || kindOf(target, same) !== kindOf(source, volid) || findVolume(target, same);
+      const copy = isRenamed ? nextVolid(target, storage, id, false) : same;
+      const {
+        data,
+        size = DISK_BYTES,
+        lv,
+      } = isOnThin(source, volid) ? lvOn(source, keyOf(source, volid)) : openVolume(source, volid);
       allocate(target, copy, { data, size, snapshots: [] });
       copies.set(volid, copy);
-      const pool = source.thinPools.get(lv.pool);
+      const pool = source.thinPools.get(lv?.pool ?? "");
       if (pool) pool.sentBytes += bytesIn(data);
     }
     return copies;
@@ -42,7 +65,7 @@ export function copyThinDisks(
   }
 }
 
-function mapped(storageMap: string, storage: string): string {
+export function mapped(storageMap: string, storage: string): string {
   const entries = storageMap.split(",").map((entry) => entry.split(":"));
   const found = entries.find(([from, to]) => to && from === storage) ?? entries.find(([, to]) => !to);
   return found?.at(-1)?.replace(/^1$/, "") || storage;

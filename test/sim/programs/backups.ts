@@ -10,6 +10,7 @@ import {
   keyOf,
   nextVolid,
   openVolume,
+  placeOf,
   storageOf,
   volidsOn,
 } from "../storages.ts";
@@ -277,7 +278,7 @@ export const overrides: Record<string, Program> = {
     // It exits with 0 although it cannot delete a volume that is in use.
     if (isOnThin(node, volid)) free(node, [volid]);
     else if (![...node.running.values()].flat().some((open) => open === volume))
-      node.volumes.delete(keyOf(node, volid));
+      placeOf(node, volid)[0].delete(keyOf(node, volid));
     world.shared.delete(volid);
     return "";
   },

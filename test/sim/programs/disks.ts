@@ -1,9 +1,13 @@
+import { isOn } from "../../../src/pve/files/section-file.ts";
 import { allVolumesOf, volumeRole, withProperty } from "../../../src/pve/guests/config.ts";
-import { findVolume, isOnThin, keyOf, openVolume, sizeIn } from "../storages.ts";
+import { assertContent, sectionOf } from "../storage-config.ts";
+import { assertActive, spaceOn } from "../storage-status.ts";
+import { findVolume, isOnThin, keyOf, kindOf, openVolume, sizeIn, storageOf } from "../storages.ts";
 import { lvOn } from "../thin-pools.ts";
-import { type Call, Exit, type Program, type SimNode } from "../world.ts";
+import { bytesIn, type Call, Exit, type Program, type SimNode } from "../world.ts";
 import { editConfig, freeVolid, inTask, isContainer, parsedOn, type Storages } from "./guest-tasks.ts";
-import { assertUnlocked, disksOn } from "./guests.ts";
+import { assertUnlocked, configOn, disksOn, setOption } from "./guests.ts";
+import { nextUnusedKey, setPending } from "./pending.ts";
 import { ignoreExit, jobsOf, settingsOf } from "./replication.ts";
 import { destroySnapshot } from "./zfs.ts";
 
@@ -23,10 +27,7 @@ function isInSnapshot(node: SimNode, id: string, volid: string): boolean {
 }
 
 export function asUnused(node: SimNode, id: string, volid: string): Record<string, string> {
-  const { settings } = parsedOn(node, id);
-  let number = 0;
-  while (settings.has(`unused${number}`)) number += 1;
-  return { [`unused${number}`]: volid };
+  return { [nextUnusedKey(parsedOn(node, id).settings)]: volid };
 }
 
 function hotplug(node: SimNode, id: string): void {
@@ -48,11 +49,30 @@ export async function allocated(
 }
 
 function assertReplicable(node: SimNode, id: string, value: string): void {
-  if (jobsOf(node.db, id).length === 0 || /^(?:local-zfs|shared):|replicate=0|media=cdrom/.test(value))
-    return;
+  if (jobsOf(node.db, id).length === 0 || /replicate=0|media=cdrom/.test(value)) return;
+  if (["zfs", "shared"].includes(kindOf(node, value) ?? "")) return;
   const kind =
     value.startsWith("/") && !isContainer(node, id) ? "non-managed/pass-through" : "non-replicatable";
   throw new Exit(`cannot add ${kind} volume to a replicated VM`, 255);
+}
+
+/** A running container only takes mount points and devices that are new. */
+function staysPending(node: SimNode, id: string, key: string): boolean {
+  const isMounted = /^(?:rootfs|mp\d+|dev\d+)$/.test(key) && parsedOn(node, id).settings.has(key);
+  return isMounted && isContainer(node, id) && node.running.has(id);
+}
+
+async function set(call: Call, id: string): Promise<string> {
+  const { node, args } = call;
+  const { digest: _, revert, ...given } = settingsOf(args);
+  for (const key of revert?.split(",") ?? []) setPending(node, configOn(node, id).path, key, undefined);
+  for (const [keys, value] of Object.entries(given))
+    for (const key of keys.split(",")) {
+      if (volumeRole(key)) await setDisk(call, id, key, value);
+      else if (staysPending(node, id, key)) setPending(node, configOn(node, id).path, key, value);
+      else setOption(node, id, key, value);
+    }
+  return "";
 }
 
 /** `qm set` and `pct set` start no task. */
@@ -60,8 +80,9 @@ function setDisk(call: Call, id: string, slot: string, value: string | null): Pr
   const { node } = call;
   assertUnlocked(node, id);
   return inTask(call, undefined, id, async (storages) => {
+    if (value !== null) assertReplicable(node, id, value);
+    if (staysPending(node, id, slot)) return setPending(node, configOn(node, id).path, slot, value);
     if (value !== null) {
-      assertReplicable(node, id, value);
       const [unused = slot] =
         [...parsedOn(node, id).settings].find(
           ([key, volid]) => volumeRole(key) === "unused" && volid === value.split(",")[0],
@@ -71,7 +92,6 @@ function setDisk(call: Call, id: string, slot: string, value: string | null): Pr
     }
     const { volid } = diskAt(node, id, slot);
     if (volumeRole(slot) !== "unused") {
-      if (isContainer(node, id) && node.running.has(id)) throw new Error("pending changes are not simulated");
       editConfig(node, id, {
         [slot]: undefined,
         ...(volid.includes(`-${id}-disk-`) && asUnused(node, id, volid)),
@@ -86,27 +106,68 @@ function setDisk(call: Call, id: string, slot: string, value: string | null): Pr
   });
 }
 
+function assertMovable(node: SimNode, id: string, slot: string, storage: string, mustDelete: boolean): void {
+  const [isCt, isRunning] = [isContainer(node, id), node.running.has(id)];
+  const { volid, options } = diskAt(node, id, slot);
+  const refusals = [
+    [isCt && isRunning, "cannot move volumes of a running container"],
+    [
+      isCt && volumeRole(slot) === "unused",
+      `cannot move volume '${slot}', only configured volumes can be moved`,
+    ],
+    [options.includes("media=cdrom") && !volid.includes("cloudinit"), "you can't move a cdrom"],
+    [volid.startsWith("/"), `unable to parse volume ID '${volid}'`],
+    [!isCt && storageOf(volid) === storage, "you can't move to the same storage with same format"],
+    [
+      mustDelete && isInSnapshot(node, id, volid),
+      `you can't move a ${isCt ? "volume" : "disk"} with snapshots and delete the source`,
+    ],
+    [isRunning && slot === "tpmstate0", "cannot move TPM state while VM is running"],
+    [
+      /size=0\w?(?:,|$)/.test(options) && isOnThin(node, `${storage}:`),
+      "lvcreate: --virtualsize may not be zero",
+    ],
+  ] as const;
+  for (const [applies, message] of refusals) if (applies) throw new Exit(message, 255);
+  for (const one of [storageOf(volid), storage]) assertActive(node, one);
+  assertContent(node, storage, isCt ? "rootdir" : "images");
+}
+
+/** Proxmox does not look at the free space first. Only ZFS without thin provisioning reserves a VM's whole disk. */
+function assertRoom(node: SimNode, id: string, storage: string, size: number, data: readonly string[]): void {
+  const section = sectionOf(node, storage);
+  const space = section && spaceOn(node, section);
+  const isReserved = section?.type === "zfspool" && !isOn(section, "sparse") && !isContainer(node, id);
+  if (!space || space.used + (isReserved ? size : bytesIn(data)) <= space.total) return;
+  node.world.log.push(`${node.name}: (the storage ${storage} runs full)`);
+  throw new Exit("storage migration failed: No space left on device", 255);
+}
+
 /** Only a container is locked meanwhile, and only a container lists a source that could not be freed. */
 function move(call: Call, id: string, slot: string, storage: string, mustDelete: boolean): Promise<string> {
   const { node, sleep } = call;
   assertUnlocked(node, id);
+  assertMovable(node, id, slot, storage, mustDelete);
   const isCt = isContainer(node, id);
-  const { volid, options } = diskAt(node, id, slot);
-  if (isCt && node.running.has(id)) throw new Exit("cannot move volumes of a running container", 255);
-  if (!isCt && volid.startsWith(`${storage}:`))
-    throw new Exit("you can't move to the same storage with same format", 255);
-  if (mustDelete && isInSnapshot(node, id, volid))
-    throw new Exit(`you can't move a ${isCt ? "volume" : "disk"} with snapshots and delete the source`, 255);
-  const [source, moved] = [openVolume(node, volid), freeVolid(node, storage, id)];
+  const { volid, options: before } = diskAt(node, id, slot);
+  const [source, moved] = [
+    openVolume(node, volid),
+    freeVolid(node, storage, id, /(?<=\.)qcow2$/.exec(volid)?.[0]),
+  ];
+  // LVM has extents of 4 MiB, which only shows in the size of an EFI disk.
+  const options = isOnThin(node, moved) ? before.replace(/size=\d{1,3}K/, "size=4M") : before;
+  const size = options.includes("size=") ? sizeIn(options) : (source.size ?? sizeIn(""));
   if (isCt) editConfig(node, id, { lock: "disk" });
   return inTask(call, isCt ? "move_volume" : "qmmove", id, async (storages) => {
-    await storages.allocate(moved, { data: [], snapshots: [] }, options);
-    await sleep(COPY_MS);
     try {
+      await storages.allocate(moved, { data: [], snapshots: [], ...(isOnThin(node, moved) && { size }) });
+      await sleep(COPY_MS);
+      assertRoom(node, id, storage, size, source.data);
       openVolume(node, moved).data = source.data;
       editConfig(node, id, { [slot]: moved + options, ...(!mustDelete && asUnused(node, id, volid)) });
     } catch (error) {
       await storages.free(moved).catch(ignoreExit);
+      if (isCt && node.canWrite) editConfig(node, id, { lock: undefined });
       throw error;
     }
     hotplug(node, id);
@@ -145,11 +206,10 @@ function reassign(call: Call, id: string, slot: string, target: string): Promise
 
 const diskCommand: Program = (call) => {
   const { node, args } = call;
-  const [verb, id = "", slot = "", operand = ""] = args;
-  if (verb === "set") {
-    const [key = "", value = null] = Object.entries(settingsOf(args))[0] ?? [];
-    return args.length === 4 && volumeRole(key) ? setDisk(call, id, key, value) : undefined;
-  }
+  // `qm disk move` is the present name of `qm move-disk`.
+  const [verb, id = "", slot = "", operand = ""] =
+    args[0] === "disk" ? [args[1] === "move" ? "move-disk" : args[1], ...args.slice(2)] : args;
+  if (verb === "set") return set(call, id);
   if (verb === "resize")
     return inTask(call, "resize", id, async () => {
       assertUnlocked(node, id);
@@ -163,7 +223,8 @@ const diskCommand: Program = (call) => {
     });
   if (verb !== "move-disk" && verb !== "move-volume") return undefined;
   const target = settingsOf(args)["target-vmid"];
-  return target ? reassign(call, id, slot, target) : move(call, id, slot, operand, args.includes("--delete"));
+  const mustDelete = args.includes("--delete") && args[args.indexOf("--delete") + 1] !== "0";
+  return target ? reassign(call, id, slot, target) : move(call, id, slot, operand, mustDelete);
 };
 
 export const overrides: Record<string, Program> = { qm: diskCommand, pct: diskCommand };

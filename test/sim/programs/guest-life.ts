@@ -4,7 +4,8 @@ import { lvOn } from "../thin-pools.ts";
 import { type Call, Exit, type Program, type SimNode } from "../world.ts";
 import { allocated, COPY_MS, diskAt } from "./disks.ts";
 import { editConfig, freeVolid, inTask, isContainer, parsedOn, slowStorages } from "./guest-tasks.ts";
-import { assertUnlocked, configOn, pausedGuests } from "./guests.ts";
+import { assertUnlocked, configOn, disksOn, pausedGuests } from "./guests.ts";
+import { applyPending } from "./pending.ts";
 import { ignoreExit, JOBS, jobsOf, settingsOf } from "./replication.ts";
 import { takeSnapshot } from "./zfs.ts";
 
@@ -140,12 +141,15 @@ const lifeCommand: Program = (call) => {
   if (verb === "create") return create(call, id);
   if (verb === "clone") return clone(call, id, copy);
   if (verb === "template") return template(call, id);
-  // The disks stay open.
+  // The disks stay open, unless a reboot applies a pending change.
   if (verb === "reboot" || verb === "reset" || verb === "suspend" || verb === "resume")
     return inTask(call, taskType(call.node, id, verb === "suspend" ? "pause" : verb), id, async () => {
       if (call.args.length > 2) throw new Error(`the options of ${verb} are not simulated`);
       if (!call.node.running.has(id)) throw new Exit(`VM ${id} not running`, 255);
       call.node.remember(pausedGuests)[verb === "suspend" ? "add" : "delete"](id);
+      if (verb !== "reboot") return;
+      applyPending(call.node, id);
+      call.node.running.set(id, disksOn(call.node, id));
     });
   return verb === "destroy" ? destroy(call, id) : undefined;
 };

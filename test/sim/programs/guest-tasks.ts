@@ -21,8 +21,8 @@ export function editConfig(node: SimNode, id: string, changes: Record<string, st
 }
 
 /** The ID that the guest's next disk on that storage gets. */
-export function freeVolid(node: SimNode, storage: string, id: string): string {
-  return nextVolid(node, storage, id, isContainer(node, id));
+export function freeVolid(node: SimNode, storage: string, id: string, format?: string): string {
+  return nextVolid(node, storage, id, isContainer(node, id), format);
 }
 
 /** The changes for which Proxmox takes a storage's lock. */

@@ -1,13 +1,15 @@
 import { setting } from "../../../src/pve/files/section-file.ts";
 import { parseGuestConfig } from "../../../src/pve/guests/config.ts";
 import { portsFor } from "../cards.ts";
+import { assertMigratable, assertStartable, type Migration } from "../guest-needs.ts";
 import { assertEnabledOn } from "../storage-config.ts";
-import { allocate, findVolume, freeVolume, isOnThin, isSimulated, storageOf, volidsOn } from "../storages.ts";
-import { copyThinDisks } from "../thin-migration.ts";
+import { allocate, findVolume, freeVolume, isSimulated, storageOf, volidsOn } from "../storages.ts";
+import { copyWholeDisks } from "../thin-migration.ts";
 import { isLv } from "../thin-pools.ts";
 import { type Call, Exit, type Program, type SimNode, type Volume } from "../world.ts";
 import { giveWay } from "./give-way.ts";
 import { assertKeepsIdentity, writeConfig } from "./guest-identity.ts";
+import { applyPending } from "./pending.ts";
 import {
   datasetsOf,
   handOverJobs,
@@ -61,7 +63,7 @@ export function disksOn(node: SimNode, id: string): Volume[] {
     .filter(([, volid = ""]) => isSimulated(node, volid))
     .sort((a, b) => rank(a) - rank(b))
     .map(([, volid = ""]) => {
-      if (isOnThin(node, volid)) assertEnabledOn(node, storageOf(volid));
+      assertEnabledOn(node, storageOf(volid));
       const volume = findVolume(node, volid);
       if (!volume || (volume.token !== undefined && volume.snapshots.length === 0))
         throw new Exit(`start failed: volume '${volid}' does not exist`, 255);
@@ -108,6 +110,7 @@ export function beginTask(
 
 export function startGuest(node: SimNode, id: string): void {
   assertUnlocked(node, id);
+  if (!node.running.has(id)) applyPending(node, id);
   beginStart(node, id)();
 }
 
@@ -126,6 +129,7 @@ export function beginStart(node: SimNode, id: string): () => void {
     throw new Exit(`hookscript error for ${id} on pre-start: script 'local:${hook}' does not exist`, 255);
   if (hook && node.read(`/var/lib/vz/${hook}`) === "exit 1")
     throw new Exit(`hookscript error for ${id} on pre-start: command failed: exit code 1`, 255);
+  assertStartable(node, id);
   node.plugged.set(id, portsFor(node, id));
   const disks = disksOn(node, id);
   for (const { lv } of disks) {
@@ -157,7 +161,7 @@ export async function migrateGuest(
   id: string,
   target: SimNode,
   isOnline: boolean,
-  storageMap = "",
+  options: Migration = {},
 ): Promise<void> {
   await withGuestLock(source, id, async () => {
     assertUnlocked(source, id);
@@ -168,6 +172,7 @@ export async function migrateGuest(
     };
     assertConnected();
     assertKeepsIdentity(source, id, target);
+    assertMigratable(source, target, id, options);
     const started = source.world.seconds;
     const isRunning = source.running.has(id);
     const job = jobsOf(source.db, id)
@@ -182,11 +187,11 @@ export async function migrateGuest(
       if (isRunning) target.plugged.set(id, portsFor(target, id));
       await pause(source, 2_000);
       assertConnected();
-      const thin = copyThinDisks(
+      const whole = copyWholeDisks(
         [source, target],
         id,
         parseGuestConfig(configOn(source, id).text),
-        storageMap,
+        options.storageMap ?? "",
       );
       const datasets = datasetsOf(source.db, id);
       const copies = new Map(datasets.map((name) => [name, job ? name : copyVolume(source, target, name)]));
@@ -212,7 +217,7 @@ export async function migrateGuest(
           /(?<=local-zfs:)[\w-]+/g,
           (name) => copies.get(`${POOL}/${name}`)?.slice(POOL.length + 1) ?? name,
         )
-        .replace(/(?<=: )[\w.-]+:[\w.-]+/g, (volid) => thin.get(volid) ?? volid);
+        .replace(/(?<=: )[\w.-]+:[\w./-]+/g, (volid) => whole.get(volid) ?? volid);
       if (renamed !== text) source.write(path, renamed);
       setOption(source, id, "lock", null);
       moveConfig(source, id, target.name);
@@ -228,7 +233,7 @@ export async function migrateGuest(
       } finally {
         putBack();
       }
-      for (const volid of thin.keys()) freeVolume(source, volid);
+      for (const volid of whole.keys()) freeVolume(source, volid);
     } catch (error) {
       if (source.canWrite && source.db.guests.get(id)?.node === source.name)
         setOption(source, id, "lock", null);
@@ -260,7 +265,7 @@ export function isManaged(node: SimNode, id: string): boolean {
 
 /** On ZFS, Proxmox first waits for the device of a drive that does not exist (docs/facts/proxmox.md#cloud-init-drives). */
 async function createCloudInitDrive(node: SimNode, id: string, sleep: (ms: number) => Promise<void>) {
-  const volid = /^\w+: ([\w.-]+:vm-\d+-cloudinit)/m.exec(configOn(node, id).text)?.[1];
+  const volid = /^\w+: ([\w.-]+:(?:\d+\/)?vm-\d+-cloudinit[\w.]*)/m.exec(configOn(node, id).text)?.[1];
   if (volid === undefined || !isSimulated(node, volid) || findVolume(node, volid)) return;
   if (storageOf(volid) === "local-zfs") await sleep(300_000);
   allocate(node, volid, { data: ["empty"], snapshots: [] }, "size=4M");
@@ -297,15 +302,16 @@ const guestCommand: Program = async ({ world, node, sleep, exec, args: [verb, id
   else if (verb === "migrate") {
     const options = settingsOf(args);
     const storageMap = options.targetstorage ?? options["target-storage"] ?? "";
-    await migrateGuest(node, id, world.node(args[0] ?? ""), "online" in options, storageMap);
-  } else if (verb === "set")
-    for (const [key, value] of Object.entries(settingsOf(args))) setOption(node, id, key, value);
-  else if (verb === "shutdown" && isManaged(node, id))
+    await migrateGuest(node, id, world.node(args[0] ?? ""), "online" in options, {
+      storageMap,
+      isForced: "force" in options,
+    });
+  } else if (verb === "shutdown" && isManaged(node, id))
     await exec(["ha-manager", "set", sid, "--state", "stopped"]);
   else if (verb === "stop" || verb === "shutdown") {
     assertUnlocked(node, id);
     if (verb === "shutdown" && node.running.has(id)) await sleep(SHUTDOWN_MS);
-    node.running.delete(id);
+    if (node.running.delete(id)) applyPending(node, id);
     recordTask(node, `qm${verb}`, id, world.seconds);
   } else return undefined;
   return "";

@@ -1,5 +1,5 @@
 import { parseSections, setting } from "../../../src/pve/files/section-file.ts";
-import { findVolume, isSimulated, kindOf } from "../storages.ts";
+import { findVolume, kindOf } from "../storages.ts";
 import type { Program, SimNode } from "../world.ts";
 
 /*
@@ -35,8 +35,7 @@ function hardware(node: SimNode): string {
 
 /** Simulated files have no mode, so every file counts as executable. */
 function guestFile(node: SimNode, name: string): string {
-  if (kindOf(node, name) === "directory" && isSimulated(node, name))
-    return `${findVolume(node, name) ? "file" : "absent"} - ${name}\n`;
+  if (kindOf(node, name) === "directory") return `${findVolume(node, name) ? "file" : "absent"} - ${name}\n`;
   const [, id, kind, rest] = /^([\w.-]+):(iso|snippets)\/(.+)/.exec(name) ?? [];
   const storage = parseSections(node.read("/etc/pve/storage.cfg") ?? "").find((one) => one.id === id);
   const root = (storage && setting(storage, "path")) ?? "/var/lib/vz";

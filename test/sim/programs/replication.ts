@@ -7,10 +7,11 @@ import {
   type SectionEdit,
   setting,
 } from "../../../src/pve/files/section-file.ts";
-import { allVolumesOf, isReplicated, parseGuestConfig } from "../../../src/pve/guests/config.ts";
 import type { Database } from "../database.ts";
+import { replicableOf } from "../guest-needs.ts";
 import { assertSpace, WRITE_BYTES } from "../pool-space.ts";
-import { isOnThin } from "../storages.ts";
+import { assertActive } from "../storage-status.ts";
+import { datasetOf, storageOf } from "../storages.ts";
 import { Exit, type Program, type SimNode, type Snapshot, type Volume } from "../world.ts";
 import {
   addSnapshot,
@@ -18,7 +19,6 @@ import {
   destroyVolume,
   isBusy,
   newerThan,
-  POOL,
   rollBack,
   takeSnapshot,
   volumeOn,
@@ -70,22 +70,16 @@ function editJobs(node: SimNode, edit: (job: Section) => SectionEdit): void {
 
 /** The guest's replicated disks. */
 export function datasetsOf(db: Database, guest: string): string[] {
-  const config = db.files.get(db.guests.get(guest)?.path ?? "") ?? "";
-  const found = [
-    ...config.matchAll(
-      /^\w+: local-zfs:(?:base(?:vol)?-[\w-]+\/)?([\w-]+)(?![\w-]|.*(?:replicate=0|media=cdrom))/gm,
-    ),
-  ].map(([, name]) => `${POOL}/${name}`);
-  // Snapshots name the same disks again.
-  return [...new Set(found)];
+  return replicableOf(db, guest).volids.map(
+    (volid) => `${datasetOf({ db }, storageOf(volid))}/${volid.split(/[:/]/).at(-1)}`,
+  );
 }
 
-function assertNoThinDisk(node: SimNode, guest: string): void {
-  const config = parseGuestConfig(node.read(node.db.guests.get(guest)?.path ?? "") ?? "");
-  const disk = allVolumesOf(config).find(
-    (one) => isOnThin(node, one.volid) && !one.isCdrom && isReplicated(one),
-  );
-  if (disk) throw new Exit(`missing replicate feature on volume '${disk.volid}'`, 255);
+/** Returns the volumes that a job sends. */
+function assertReplicable(node: SimNode, guest: string): string[] {
+  const { volids, obstacle } = replicableOf(node.db, guest);
+  if (obstacle) throw new Exit(obstacle, 255);
+  return volids;
 }
 
 /** Points the job that led to the guest's new node back at its old one. */
@@ -163,6 +157,7 @@ async function replicate(
   const guest = guestOf(job);
   const prefix = `__replicate_${job.id}_`;
   const [last, next] = [`${prefix}${lastSync}__`, `${prefix}${started}__`];
+  const volids = assertReplicable(source, guest);
   const datasets = datasetsOf(source.db, guest);
   const { system } = target;
   const assertConnected = () => {
@@ -178,6 +173,7 @@ async function replicate(
   for (const name of datasets) prune(source, volumeOn(source, name), last);
   assertConnected();
   if (datasets.length === 0) throw new Exit("no volumes specified");
+  for (const volid of volids) assertActive(target, storageOf(volid));
   if (target.db.guests.get(guest)?.node === target.name) throw new Exit(`guest '${guest}' is on local node`);
   for (const [name, volume] of [...target.volumes].filter(([name]) =>
     new RegExp(`/(vm|subvol|base|basevol)-${guest}-[^/]*$`).test(name),
@@ -360,7 +356,8 @@ export const programs: Record<string, Program> = {
     if (verb === "delete" && !args.includes("--force")) await cleanUpJob(node, id);
     if (verb === "create-local-job") {
       const [target] = args;
-      assertNoThinDisk(node, id.split("-")[0] ?? "");
+      if (assertReplicable(node, id.split("-")[0] ?? "").length === 0)
+        throw new Exit("No replicatable volumes found", 255);
       if (
         jobsOf(node.db).some(
           (job) => job.id === id || (guestOf(job) === id.split("-")[0] && setting(job, "target") === target),

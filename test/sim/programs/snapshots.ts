@@ -1,6 +1,6 @@
 import { allVolumesOf, parseGuestConfig, volumeRole, volumesOf } from "../../../src/pve/guests/config.ts";
 import { settingsIn, withoutSnapshots, withSettings } from "../../../src/pve/guests/edit-config.ts";
-import { isSimulated, keyOf, kindOf, snapshotPath } from "../storages.ts";
+import { keyOf, kindOf, snapshotPath } from "../storages.ts";
 import { isLv, removeLv, snapshotLv } from "../thin-pools.ts";
 import { type Call, Exit, type Process, type Program, type SimNode } from "../world.ts";
 import { assertUnlocked, configOn, recordTask, setOption, TASKS } from "./guests.ts";
@@ -48,7 +48,7 @@ function disksIn(node: SimNode, id: string, section?: string) {
   return volumesOf({ settings })
     .filter(({ role, isCdrom }) => role !== "unused" && role !== "memory" && !isCdrom)
     .map(({ slot, volid, storageId }) => {
-      const kind = isSimulated(node, volid) ? kindOf(node, volid) : undefined;
+      const kind = kindOf(node, volid);
       const dataset = kind === "thin" || kind === "zfs" ? keyOf(node, volid) : undefined;
       const canSnapshot = dataset !== undefined || storageId === "shared" || volid.endsWith(".qcow2");
       return { slot, volid, dataset, canSnapshot };

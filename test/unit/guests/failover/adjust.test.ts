@@ -206,7 +206,9 @@ test("a pending change does not bring an adjusted setting back", () =>
     await addGuest(sim, "\n[PENDING]\ncores: 2\nhostpci0: 0000:01:00.0");
     await sim.crash("pve1");
     await sim.run("pve2", failover());
-    expect(configText(sim)).toEndWith("[PENDING]\ncores: 2\n");
+    expect(sim.runningOn("100")).toEqual(["pve2"]);
+    expect(configText(sim)).toContain("cores: 2\n");
+    expect(configText(sim)).not.toContain("hostpci0");
   }));
 
 test("ten guests, one with a cloud-init drive, start without a wait and with one Perl program each", () =>

@@ -234,9 +234,10 @@ scenario("a mapped card, and one with a lower MTU, get their settings back", {},
 scenario("a pending card and a snapshot are isolated too", {}, async (sim) => {
   const line = cardLine("100", "vm");
   editConfig(sim, (text) => `${text}\n[PENDING]\n${line.replace("\n", ",rate=5\n")}\n[old]\n${line}`);
-  const original = configOf(sim);
   await failOverFrom(sim);
-  await expectOffsite(sim, original);
+  expect(plugsOf(sim, "100")).toEqual(["pve2:tmx1"]);
+  // The start has applied the pending card.
+  expect(configOf(sim).match(/bridge=.*/g)).toEqual(["bridge=tmx1,rate=5", "bridge=tmx1"]);
 });
 
 scenario(

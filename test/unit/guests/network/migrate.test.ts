@@ -238,7 +238,8 @@ scenario(
   },
 );
 
-scenario("a pending change to another LAN needs a restart", {}, async (sim) => {
+// Without a UUID, the VM would count as another guest once the shutdown has removed its only card.
+scenario("a pending change to another LAN needs a restart", { config: "smbios1: uuid=1\n" }, async (sim) => {
   editConfig(sim, (text) => `${text}\n[PENDING]\ndelete: net0\n`);
   await migrate(sim, LIVE);
   expect(sim.logged(/shutdown 100/).length).toBe(1);
