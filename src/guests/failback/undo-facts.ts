@@ -1,5 +1,6 @@
 /** Decides whether the state that a guest had on its original node still exists in full. It changes nothing. */
 
+import { basename } from "node:path/posix";
 import { utcTime } from "../../format.ts";
 import { findHindrance } from "../../model/activity/read.ts";
 import { refuseFor } from "../../model/activity/rules.ts";
@@ -18,7 +19,7 @@ import { keepsSnapshots } from "../../model/versions/switch.ts";
 import type { DiskVersion, Versions } from "../../model/versions/version.ts";
 import { volumeRole } from "../../pve/guests/config.ts";
 import type { GuestSetup } from "../../pve/guests/guest.ts";
-import { volumeName } from "../../pve/guests/storage.ts";
+import { datasetIn, volumeName } from "../../pve/guests/storage.ts";
 import { jobsOf } from "../../pve/replication/jobs.ts";
 import { isThin } from "../../storage/volume-names.ts";
 import type { Returning } from "./find.ts";
@@ -67,7 +68,7 @@ export async function findUndo(
     sinceMs: source.takenMs,
     takenMs: Math.max(draft.takenMs, ...failovers.map(({ takenMs }) => takenMs + 1_000)),
   };
-  const unswitched = checkOtherDisks(returning, change, departure);
+  const unswitched = checkOtherDisks(found, returning, change, departure);
   await assertSwitchable(found, change, guest, guest);
   const remarks = [
     `!! ${guest.title} goes back to the data that it had on ${target} at about ${utcTime(source.endedMs ?? source.takenMs)} UTC. ` +
@@ -129,6 +130,7 @@ function findSource(
 
 /** Returns a remark for each disk that may keep its present content. Any other would not fit the disks that go back. */
 function checkOtherDisks(
+  { config: { storages } }: Versions,
   returning: Returning,
   { disks }: DataSwitch,
   departure: AdjustmentRecord | undefined,
@@ -141,7 +143,10 @@ function checkOtherDisks(
     if (
       departure &&
       !original.some(
-        (one) => one === volid || (isThin(dataset) && volumeName(one ?? "") === volumeName(volid)),
+        (one) =>
+          one === volid ||
+          (isThin(dataset) &&
+            basename(datasetIn(storages, one ?? "") ?? volumeName(one ?? "")) === basename(dataset)),
       )
     )
       return `${keeps} the disk was added or moved after the failover.`;

@@ -29,7 +29,7 @@ import type { HeldGuest } from "../../model/records/holds.ts";
 import { siteArgument } from "../../model/sites/arguments.ts";
 import type { GuestSetup } from "../../pve/guests/guest.ts";
 import type { ClusterConfig } from "../../pve/nodes.ts";
-import { isThin, shownName } from "../../storage/volume-names.ts";
+import { isThin, MOUNTED_PREFIX, shownName } from "../../storage/volume-names.ts";
 
 /** What the cluster has recorded about failovers. `guests` are the existing ones that any of the records names. */
 export interface FailoverOverview {
@@ -244,8 +244,10 @@ function reattachOnZfs(guest: string, dataset: string, mounted: MountedVolume | 
 /** A thin snapshot is independent of its origin, so the saved disk can stay until the owner deletes it. */
 function reattachOnThin(guest: string, dataset: string, mounted: MountedVolume | undefined): string[] {
   const group = mounted?.device ? basename(dirname(mounted.device)) : "VOLUME_GROUP";
+  // The node may have the volume under another name, which that of its mounted clone contains.
+  const name = basename(mounted?.device ?? dataset).replace(`${MOUNTED_PREFIX}${guest}-`, "");
   return [
-    `  lvcreate -s -prw -kn -n vm-${guest}-disk-N ${group}/${basename(dataset)}`,
+    `  lvcreate -s -prw -kn -n vm-${guest}-disk-N ${group}/${name}`,
     `  qm rescan --vmid ${guest}   # for a container: pct rescan --vmid ${guest}`,
   ];
 }

@@ -75,7 +75,8 @@ async function changeOwner(cluster: Cluster, { guest: planned, source, target }:
   await driver.sync(cluster, source, job.id);
   await driver.promote(cluster, target, guest, { wasStopped: true });
   if (snapshots.length > 0) await saveConfig(cluster.here, { guest: guest.id, takenMs }, text);
-  const isUnchanged = () => isCurrent(config, guest, source, target);
+  // The sync may have recorded aliases.
+  const isUnchanged = async () => isCurrent(await cluster.config(), guest, source, target);
   if ((await guests.isRunning(source, guest)) || !(await isUnchanged())) throw changed(guest, WRITTEN);
   await guests.reassign(target, guest, (present) => {
     if (present !== text) throw changed(guest, "its configuration was edited after the last sync");

@@ -9,6 +9,7 @@ import { readActivityFacts } from "../../model/activity/read.ts";
 import { hindranceTo, refuseFor } from "../../model/activity/rules.ts";
 import type { Cluster } from "../../model/cluster.ts";
 import { driver } from "../../model/disks/disks.ts";
+import { nameOnTarget } from "../../model/disks/names.ts";
 import type { Replica, ReplicaFacts } from "../../model/disks/replicas.ts";
 import { assertHasSystemDisk } from "../../model/disks/replicated-guest.ts";
 import { protectionPart } from "../../model/parts/protection.ts";
@@ -252,8 +253,9 @@ export function describeFindings({ planned, replicated, skipped }: Findings): st
   const formatDisks = ({ disks }: ReplicaFacts) =>
     disks.map((disk) => `${disk.storage}:${basename(disk.dataset)} ${size(disk.missingBytes)}`).join(", ");
   const freeSpace = planned.flatMap(({ facts: { disks, onTarget, target } }) =>
-    disks.map(({ storage, targetStorage = storage, dataset }) => {
-      const free = size(onTarget.get(dirname(dataset))?.available ?? 0);
+    disks.map((disk) => {
+      const { storage, targetStorage = storage } = disk;
+      const free = size(onTarget.get(dirname(nameOnTarget(disk)))?.available ?? 0);
       const where =
         targetStorage === storage
           ? `storage ${storage} on ${target.name}`
@@ -327,9 +329,10 @@ export function assertTargetCapacity(target: string, guests: readonly ReplicaFac
 
 /** A volume without thin provisioning reserves its whole size, in addition to its snapshots. */
 export function targetNeeds({ disks, onSource, onTarget }: ReplicaFacts): SpaceNeed[] {
-  return disks.map(({ dataset, missingBytes }) => {
+  return disks.map((disk) => {
+    const { dataset, missingBytes } = disk;
     const [wanted = 0, reserved = 0] = [onSource, onTarget].map((side) => side.get(dataset)?.reserved);
-    return { dataset, bytes: missingBytes + Math.max(0, wanted - reserved) };
+    return { dataset: nameOnTarget(disk), bytes: missingBytes + Math.max(0, wanted - reserved) };
   });
 }
 

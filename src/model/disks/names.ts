@@ -3,7 +3,7 @@ import { isReplicated, volumesOf } from "../../pve/guests/config.ts";
 import type { GuestSetup } from "../../pve/guests/guest.ts";
 import { datasetIn, ownerOfVolume } from "../../pve/guests/storage.ts";
 import type { ClusterConfig } from "../../pve/nodes.ts";
-import { isFileSystem, isThin, parseVolume, SAVED_PREFIX } from "../../storage/volume-names.ts";
+import { isFileSystem, isThin, parseVolume, SAVED_PREFIX, THIN_PREFIX } from "../../storage/volume-names.ts";
 import { type FailoverRecord, nameOf } from "../records/failovers.ts";
 
 /** Saved data is a sibling of its volume, so that it has the same encryption. Proxmox ignores a name of this form. */
@@ -42,6 +42,15 @@ export function replicatedVolumes(guest: GuestSetup): string[] {
   return guest.disks.flatMap(({ slot, dataset = "" }) =>
     slots.includes(slot) && guest.pools.includes(dirname(dataset)) ? dataset : [],
   );
+}
+
+/** The name by which to count a replica's space, which on LVM-thin it may take in another storage than its own. */
+export function nameOnTarget(volume: {
+  readonly dataset: string;
+  readonly targetStorage?: string | undefined;
+}): string {
+  const { dataset, targetStorage } = volume;
+  return targetStorage === undefined ? dataset : `${THIN_PREFIX}${targetStorage}/${basename(dataset)}`;
 }
 
 /** Whether a volume has the memory that a snapshot has saved. */

@@ -4,12 +4,11 @@ import type { Section } from "../../pve/files/section-file.ts";
 import { isThinStorage } from "../../pve/files/thin-storages.ts";
 import { zfsPoolOf } from "../../pve/guests/storage.ts";
 import type { StorageFacts } from "../../storage/probes.ts";
-import { guestOfDisk, isThin, THIN_PREFIX } from "../../storage/volume-names.ts";
-import { THIN_LIMITS } from "../parts/thin.ts";
+import { guestOfDisk, isThin } from "../../storage/volume-names.ts";
 import type { Room } from "../protection-plan/types.ts";
 import { roomBefore } from "../storages/space.ts";
 import { thinFactsOf } from "./probed.ts";
-import { dataBytes, roomIn } from "./thin/room.ts";
+import { dataBytes, freeIn } from "./thin/room.ts";
 
 export function roomOf(
   storages: readonly Section[],
@@ -23,9 +22,8 @@ export function roomOf(
   return {
     freeIn(node, storage, purpose) {
       if (isThinStorage(storage)) {
-        const pool = thinOf(node)?.pools.get(THIN_PREFIX + storage.id);
-        if (pool?.dataPercent === undefined) return undefined;
-        return roomIn(pool, purpose === "move" ? THIN_LIMITS.alert : THIN_LIMITS.refuse);
+        const thin = thinOf(node);
+        return thin && freeIn(thin, storage, purpose);
       }
       const space = factsOf(node)?.space?.get(zfsPoolOf(storage) ?? "");
       return space && roomBefore(space, purpose === "move" ? "filling" : "low");

@@ -5,8 +5,15 @@ import { isThinStorage } from "../../pve/files/thin-storages.ts";
 import { type GuestVolume, sizeOf } from "../../pve/guests/config.ts";
 import type { GuestSetup } from "../../pve/guests/guest.ts";
 import { datasetOf, isAvailableOn, storageOf, zfsPoolOf } from "../../pve/guests/storage.ts";
-import { findClash, holdsDisksOf, replicaStorage, thinStoragesOn } from "../../pve/guests/storage-on-node.ts";
+import {
+  findClash,
+  holdsDisksOf,
+  replicaStorage,
+  replicaStorages,
+  thinStoragesOn,
+} from "../../pve/guests/storage-on-node.ts";
 import { findJob, type JobKind } from "../../pve/replication/jobs.ts";
+import { otherPoolsFor } from "../storages/other-pool.ts";
 import type { PlanFacts, PlannedDisk, Remedy, UnreplicatedDisk } from "./types.ts";
 import { conversionOf, zfsAdvice } from "./zfs-advice.ts";
 
@@ -86,13 +93,30 @@ function fitOf({ guest, facts, target }: Question, volume: GuestVolume, storage:
   return bytes > 0 && sides.every(({ free }) => free !== undefined) ? "fits" : "unknown";
 }
 
-/** Blocks the largest disk of each storage of the target that cannot take the guest's first sync. */
-export function withRoom(
-  { guest, facts, target }: Question,
-  disks: readonly PlannedDisk[],
-): readonly PlannedDisk[] {
+/** Gives the disks on LVM-thin that do not fit into their usual storage the one that their first sync will choose. */
+function inOtherPools({ guest, facts, target }: Question, disks: readonly PlannedDisk[]): PlannedDisk[] {
   const { room, storages } = facts;
-  if (!room || findJob(facts, { guest: guest.id, target })) return disks;
+  const unsent = disks.flatMap((disk) => {
+    if (disk.fate !== "replicated") return [];
+    const usual = storageOf(storages, `${disk.targetStorage}:`);
+    const bytes = room?.toSend(disk.dataset, guest.home, target);
+    return disk.targetStorage && usual && bytes !== undefined ? { disk, usual, bytes } : [];
+  });
+  const chosen = otherPoolsFor(unsent, replicaStorages(storages, guest, target), (storage, purpose) =>
+    room?.freeIn(target, storage, purpose),
+  );
+  const moved = new Map<PlannedDisk, PlannedDisk>(
+    [...chosen].map(([{ disk }, { id }]) => [disk, { ...disk, targetStorage: id }]),
+  );
+  return disks.map((disk) => moved.get(disk) ?? disk);
+}
+
+/** Blocks the largest disk of each storage of the target that cannot take the guest's first sync. */
+export function withRoom(question: Question, given: readonly PlannedDisk[]): readonly PlannedDisk[] {
+  const { guest, facts, target } = question;
+  const { room, storages } = facts;
+  if (!room || findJob(facts, { guest: guest.id, target })) return given;
+  const disks = inOtherPools(question, given);
   const sent = disks
     .filter((disk) => disk.fate === "replicated")
     .map((disk) => ({ disk, bytes: room.toSend(disk.dataset, guest.home, target) ?? 0 }))

@@ -53,6 +53,20 @@ export async function savePresentConfig(host: Host, saved: Saved, guest: GuestSe
   if (text) await saveConfig(host, saved, withoutSnapshots(text, snapshotNames(parseGuestConfig(text))));
 }
 
+/** Edits all that are stored for a guest. Throws E_PVE_WRITE. */
+export async function editSavedConfigs(
+  host: Host,
+  guest: string,
+  edit: (text: string) => string,
+): Promise<void> {
+  for (const name of await host.list(SAVED_CONFIGS)) {
+    const path = `${SAVED_CONFIGS}/${name}`;
+    const text = name.startsWith(`${guest}-`) ? await readPveFile(host, path) : undefined;
+    if (text && edit(text) !== text)
+      await editPveFile(host, path, `update ${path}`, (old) => old && edit(old));
+  }
+}
+
 /** Throws E_PVE_WRITE. */
 export async function deleteSavedConfig(host: Host, saved: Saved): Promise<void> {
   if ((await readSavedConfig(host, saved)) === undefined) return;

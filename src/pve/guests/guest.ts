@@ -28,7 +28,6 @@ import {
   isThinGuest,
   ownerOfVolume,
   storageOf,
-  volumeName,
   zfsPoolOf,
 } from "./storage.ts";
 
@@ -113,7 +112,7 @@ export function setupOf(
   const volids = isOnThin ? volumesOf(config).map(({ volid }) => volid) : [];
   const disks = disksOf(config).map(({ slot, volid }): GuestDisk => {
     const storage = storageOf(storages, volid);
-    const isKnown = isOnThin && !isNamesake(storage, volumeName(volid), known.home, volids);
+    const isKnown = isOnThin && !isNamesake(storages, volid, known.home, volids);
     const dataset = isKnown || zfsPoolOf(storage) ? datasetOf(storage, volid) : undefined;
     return { slot, volid, storage, isShared: storage !== undefined && isShared(storage), dataset };
   });

@@ -35,7 +35,7 @@ import type { Usages } from "../../../storage/pool.ts";
 import { isThin } from "../../../storage/volume-names.ts";
 import { expectedMbit, type PlannedSync, planSync, type SyncSettings, withSettingsOf } from "../plan.ts";
 import { type ClusterView, isRestorable, type Survey, type Surveyed } from "./survey.ts";
-import { storageOn, Target } from "./target.ts";
+import { Target } from "./target.ts";
 import { notOptedIn } from "./thin.ts";
 
 export interface Placement {
@@ -222,7 +222,7 @@ class Placer implements Placement {
       const { node, pool } = error.place;
       throw node === source.name && !isThin(pool)
         ? sourceIsFull(node, snapshotNeeds(facts.onSource, facts.disks))
-        : wouldGetFull(node, storageOn(guest, node, pool), error.likely);
+        : wouldGetFull(node, pool, error.likely);
     });
     return { facts, sync, guest: one.guest, busy: one.busy };
   }

@@ -4,7 +4,6 @@ import { dirname } from "node:path/posix";
 import type { Cluster } from "../../../model/cluster.ts";
 import { withReplicas } from "../../../model/disks/probed.ts";
 import type { ReplicaFacts } from "../../../model/disks/replicas.ts";
-import type { ReplicatedGuest } from "../../../model/disks/replicated-guest.ts";
 import { readClusterFacts } from "../../../model/guests/cluster-facts.ts";
 import { assessGuest } from "../../../model/placement/assess.ts";
 import { type NodeFacts, readNodeFacts } from "../../../model/placement/node-facts.ts";
@@ -17,7 +16,7 @@ import type { GuestSetup } from "../../../pve/guests/guest.ts";
 import { snippetsOf } from "../../../pve/guests/snippets.ts";
 import { type HaConfig, nodeAffinityOf } from "../../../pve/ha/rules.ts";
 import type { Usages } from "../../../storage/pool.ts";
-import { poolOf, THIN_PREFIX } from "../../../storage/volume-names.ts";
+import { poolOf } from "../../../storage/volume-names.ts";
 import { targetNeeds } from "../plan.ts";
 import { readQueue } from "../queue.ts";
 import type { ClusterView } from "./survey.ts";
@@ -45,11 +44,7 @@ export class Target {
     const datasets = all[0]?.onTarget ?? new Map();
     const planned = [...own, ...this.added, ...this.claimed(datasets)];
     const leftAfter = (needs: readonly SpaceNeed[]) =>
-      Math.min(
-        ...all.flatMap(({ guest, disks }) =>
-          disks.map(({ dataset }) => this.leftIn(guest, dirname(dataset), datasets, needs, limit)),
-        ),
-      );
+      Math.min(...own.map(({ dataset }) => this.leftIn(dirname(dataset), datasets, needs, limit)));
     leftAfter(planned);
     const unclaimed = (await this.readQueued()).filter(({ guest }) => !this.claimOf(guest));
     const requested = unclaimed.flatMap(({ datasets: names, leftBytes }) =>
@@ -58,17 +53,11 @@ export class Target {
     return leftAfter([...planned, ...requested]);
   }
 
-  private leftIn(
-    guest: ReplicatedGuest,
-    parent: string,
-    datasets: Usages,
-    needs: readonly SpaceNeed[],
-    limit: FillLimit,
-  ) {
+  private leftIn(parent: string, datasets: Usages, needs: readonly SpaceNeed[], limit: FillLimit) {
     const { left, isEnough } = roomAfter(parent, datasets, needs, limit);
     if (isEnough) return left;
     const likely = `automatic replication leaves ${limit === "low" ? "10 % or 500 GB" : "20 % or 1 TB"} free`;
-    throw wouldGetFull(this.name, storageOn(guest, this.name, parent), likely);
+    throw wouldGetFull(this.name, parent, likely);
   }
 
   async hasSyncOf(id: string): Promise<boolean> {
@@ -133,12 +122,6 @@ export class Target {
     ]);
     return { facts, node };
   }
-}
-
-/** A pool under the name that the owner finds on a node. On LVM-thin, the target may use another storage than the guest. */
-export function storageOn({ volumes, plan }: ReplicatedGuest, node: string, pool: string): string {
-  const there = volumes.find(({ dataset }) => dirname(dataset) === pool)?.targetStorage;
-  return there !== undefined && node === plan.target ? THIN_PREFIX + there : pool;
 }
 
 const COPIED = { kind: "executable", digest: undefined };

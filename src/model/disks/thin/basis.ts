@@ -1,6 +1,5 @@
 /** Chooses what a transfer builds on. Any choice gives a correct copy, and a good one gives a small transfer. */
 
-import { basename } from "node:path/posix";
 import { unix } from "../../../host/unix-text.ts";
 import type { Lv } from "../../../storage/thin/list.ts";
 import { isSaved, parseVolume, vmidIn } from "../../../storage/volume-names.ts";
@@ -52,7 +51,9 @@ export function basisFor(lv: StoredLv, here: Store, there: Store): Basis {
   const finished = related.filter(({ isPartial }) => !isPartial);
   const template = here.volumes.get(volume)?.origin;
   const candidates =
-    finished.length > 0 ? finished : all.filter((one) => !one.isPartial && basename(one.volume) === template);
+    finished.length > 0
+      ? finished
+      : all.filter((one) => !one.isPartial && here.lvNameOf(one.volume) === template);
   // The versions on one node share their blocks, and so their damage.
   const isSuspect = candidates.some(({ version }) => version.kind === "sync" && isDamaged(version));
   const shared = isSuspect ? undefined : candidates.find((one) => !isDamaged(one.version) && twinOf(one));
@@ -60,8 +61,8 @@ export function basisFor(lv: StoredLv, here: Store, there: Store): Basis {
   if (shared && twin)
     return {
       base: {
-        onSource: basename(twin.name),
-        onTarget: basename(shared.lv.name),
+        onSource: lvOf(twin).name,
+        onTarget: lvOf(shared.lv).name,
         identity: identityOf(shared),
       },
     };
@@ -71,7 +72,7 @@ export function basisFor(lv: StoredLv, here: Store, there: Store): Basis {
   const abandoned = related.find(
     (one) => one.isPartial && one.volume === volume && one.version.kind === disk?.version.kind,
   );
-  return { similar: similar && basename(similar.name), abandoned: abandoned && lvOf(abandoned.lv) };
+  return { similar: similar && lvOf(similar).name, abandoned: abandoned && lvOf(abandoned.lv) };
 }
 
 export function isDamaged({ disks }: StoredVersion): boolean {

@@ -12,10 +12,17 @@ import {
   renameLv,
   setLvActive,
   snapshotLvs,
+  tagLv,
   unsealLv,
 } from "../../../storage/thin/lvm.ts";
 import { thinFailure } from "../../../storage/thin/programs.ts";
-import { isSaved, MOUNTED_PREFIX, parseVolume, shownName } from "../../../storage/volume-names.ts";
+import {
+  guestOfDisk,
+  isSaved,
+  MOUNTED_PREFIX,
+  parseVolume,
+  shownName,
+} from "../../../storage/volume-names.ts";
 import type { Cluster } from "../../cluster.ts";
 import { type Copy, type MountedVolume, refusal } from "../driver.ts";
 import { folderOf, mountWith } from "../mounts.ts";
@@ -36,7 +43,8 @@ export async function cloneVolume(
   const made = thin.volumes.get(clone);
   const origin = made ?? (snapshot ? findSnapshot(thin, snapshot.guid) : thin.volumes.get(volume));
   if (!origin) return false;
-  const name = basename(clone);
+  // A second guest's disk has the name that its configuration says, whatever a former guest with that VMID has had.
+  const name = guestOfDisk(clone) ? basename(clone) : thin.lvNameOf(clone);
   if (!made) {
     await unblockPoolsOf(node, [origin]);
     await snapshotLvs(node, [{ origin, name, as: isMounted(clone) ? "scratch" : "disk" }]);
@@ -46,11 +54,11 @@ export async function cloneVolume(
 }
 
 export async function renameVolume(node: PveNode, from: string, to: string): Promise<void> {
-  const { volumes } = await readThin(node);
+  const { volumes, lvNameOf } = await readThin(node);
   const lv = volumes.get(from);
   if (!lv || volumes.has(to)) return;
   if (isSaved(from) && !isSaved(to)) await unsealLv(node, lv);
-  await renameLv(node, lv, basename(to));
+  await renameLv(node, lv, lvNameOf(to));
 }
 
 function isMounted(volume: string): boolean {
@@ -66,22 +74,34 @@ function mountedName(volume: string): string {
 export async function mountVolume(node: PveNode, volume: string, sinceMs?: number): Promise<MountedVolume> {
   const clone = mountedName(volume);
   await cloneVolume(node, { node: node.name, volume }, clone);
-  const lv = (await readThin(node)).volumes.get(clone);
+  const { volumes } = await readThin(node);
+  const lv = volumes.get(clone);
   if (!lv)
     throw refusal(`${shownName(volume)} is no longer on ${node.name}`, "tailmox restore lists what exists");
   if (!lv.isActive) await setLvActive(node, lv, true);
-  const script = { text: MOUNT_VOLUME, source: `/dev/${lvPath(lv)}`, folder: folderOf(clone) };
+  const isTaken = [...volumes.values()].some((one) => one !== lv && folderFor(one) === folderFor(lv));
+  const tags = isTaken && !lv.isOpen ? [APART_TAG] : [];
+  if (tags.length > 0) await tagLv(node, lv, { add: tags });
+  const folder = folderFor({ ...lv, tags: [...lv.tags, ...tags] });
+  const script = { text: MOUNT_VOLUME, source: `/dev/${lvPath(lv)}`, folder };
   const mounted = await mountWith(node, volume, script, sinceMs, (result) =>
     thinFailure(node.name, `mounting ${lvPath(lv)}`, result),
   );
   return { ...mounted, device: script.source };
 }
 
+/** The clone of a disk in another volume group has the same name, and so this one gets another directory. */
+const APART_TAG = "tmx.apart";
+
+function folderFor({ vg, name, tags }: Lv): string {
+  return folderOf(tags.includes(APART_TAG) ? `${name}-in-${vg}` : name);
+}
+
 /** Unmounts and removes the clone through which a volume is mounted, if there is one. */
 export async function unmountVolume(node: Host, thin: ThinNode, volume: string): Promise<void> {
   const lv = thin.volumes.get(mountedName(volume));
   if (!lv) return;
-  const folder = folderOf(lv.name);
+  const folder = folderFor(lv);
   const { exitCode, stderr } = await node.change(
     { what: `unmount ${lvPath(lv)}`, undo: "mount it again" },
     (writer) =>

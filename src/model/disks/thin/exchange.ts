@@ -58,13 +58,13 @@ async function makeClones(node: PveNode, change: DataSwitch): Promise<void> {
     if (volumes.has(saved) || isDone) return [];
     const source = from === undefined ? undefined : findSnapshot(thin, from);
     if (!source) throw switchFailure(change, `the data for ${shownName(volume)} is missing on ${node.name}`);
-    return { origin: source, name: basename(saved), as: "scratch" } as const;
+    return { origin: source, name: thin.lvNameOf(saved), as: "scratch" } as const;
   });
   // The saved state is complete only with the disks that stay as well.
   const unswitched = unswitchedOf(change).flatMap((volume) => {
     const [origin, aside] = [volumes.get(volume), savedName(change, volume)];
     if (!origin || volumes.has(aside)) return [];
-    return { origin, name: basename(aside), tags: forkTags(origin), as: "sealed" } as const;
+    return { origin, name: thin.lvNameOf(aside), tags: forkTags(origin), as: "sealed" } as const;
   });
   await snapshotLvs(node, [...clones, ...unswitched]);
 }
@@ -96,7 +96,7 @@ async function exchange(
     if (isContainer) await clearMmp(node, lv);
   }
   await tagLv(node, lv, { add: [RESTORED_TAG], remove: lv.tags.filter((tag) => tag.startsWith("tmx.")) });
-  await renameLv(node, lv, basename(volume));
+  await renameLv(node, lv, thin.lvNameOf(volume));
 }
 
 /** Gives the guest the snapshots, their memory and the points that had left it with the saved data. */
@@ -111,7 +111,7 @@ async function returnSnapshots(cluster: Cluster, thin: ThinNode, change: DataSwi
     const saved = whole ?? savedName(source, volume);
     const move = async (lv: Lv, ...names: readonly string[]) => {
       const free = names.find((name) => !thin.volumes.has(name));
-      if (free !== undefined) await renameLv(node, lv, basename(free));
+      if (free !== undefined) await renameLv(node, lv, thin.lvNameOf(free));
     };
     for (const [name, lv] of snapshotsOf(thin, saved)) {
       const section = sameSnapshotIn(wanted, then, name);

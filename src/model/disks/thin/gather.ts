@@ -1,6 +1,5 @@
 /** What precedes exchange.ts while the guest still runs: everything that is slow, or likely to fail. */
 
-import { basename } from "node:path/posix";
 import { size } from "../../../format.ts";
 import { interrupted, stopAsked } from "../../../host/interrupt.ts";
 import { onlineNames } from "../../../pve/membership.ts";
@@ -59,7 +58,7 @@ export async function gatherVolumes(
   // A pool that fills up during the shutdown gives up the version, which would leave the guest locked.
   const made = change.disks.flatMap(({ saved, from }) => {
     const origin = from === undefined || thin.volumes.has(saved) ? undefined : findSnapshot(thin, from);
-    return origin ? ({ origin, name: basename(saved), as: "scratch" } as const) : [];
+    return origin ? ({ origin, name: thin.lvNameOf(saved), as: "scratch" } as const) : [];
   });
   await unblockPoolsOf(
     node,

@@ -3,7 +3,6 @@
  * guest. This decides whether a version is still an earlier state of the guest that has the VMID now.
  */
 
-import { basename } from "node:path/posix";
 import { clock } from "../../../host/clock.ts";
 import type { Reader } from "../../../host/host.ts";
 import { parseGuestConfig, volumesOf } from "../../../pve/guests/config.ts";
@@ -13,7 +12,8 @@ import { volumeName } from "../../../pve/guests/storage.ts";
 import { type ListedTask, REPLACING, readListedTasks } from "../../../pve/guests/task-lists.ts";
 import { isSaved } from "../../../storage/volume-names.ts";
 import { type ThinVersion, versionsIn } from "./layout.ts";
-import { readStore, readVersionConfig, type Store, type StoredDisk, type StoredLv } from "./store.ts";
+import { lvOf, readStore, readVersionConfig, type Store, type StoredDisk, type StoredLv } from "./store.ts";
+import { areLinked } from "./volumes.ts";
 
 interface Evidence {
   /** That of the guest's node, if it has been read already. */
@@ -95,12 +95,10 @@ function isSince({ timeMs }: ThinVersion, { end }: ListedTask): boolean {
 /** The volumes of a node that have the names of the guest's present disks. */
 export function liveVolumes(guest: GuestSetup, lvs: readonly StoredLv[]): StoredLv[] {
   const names = volumesOf(guest).map(({ volid }) => volumeName(volid));
-  return lvs.filter(({ name }) => names.includes(basename(name)));
+  return lvs.filter((lv) => names.includes(lvOf(lv).name));
 }
 
 /** Whether a disk is a snapshot of one of the volumes, or its origin. LVM forgets an origin when that is removed. */
 export function isLinked({ lv }: StoredDisk, volumes: readonly StoredLv[]): boolean {
-  return volumes.some(
-    ({ vg, name, origin }) => vg === lv.vg && (lv.origin === basename(name) || origin === basename(lv.name)),
-  );
+  return volumes.some((one) => areLinked(lvOf(one), lvOf(lv)));
 }

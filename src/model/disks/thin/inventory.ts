@@ -56,7 +56,8 @@ export function versionDisksIn(thin: ThinNode): (DiskSnapshot & { readonly lv: L
     versionsOn(view).flatMap(({ guest, history, name, kind, timeMs, disks }) =>
       disks.map(({ volume, slot, guid, lv: { stored: lv } }) => {
         const common = { name, kind, timeMs, guid, lv };
-        if (view !== thin) return { ...common, volume: `${dirname(volume)}/${diskIn(lv.name)}` };
+        const saved = view === thin ? undefined : [...thin.volumes].find(([, one]) => one === lv)?.[0];
+        if (saved !== undefined) return { ...common, volume: diskIn(saved) };
         // A live migration gives a disk another number, and its points stay useful as long as they are in its pool.
         const newest = kind === "point" && !thin.volumes.has(volume) ? replicaOn(thin, guest) : undefined;
         const later = newest?.history === history ? newest.disks : [];
@@ -77,14 +78,15 @@ export function versionDisksIn(thin: ThinNode): (DiskSnapshot & { readonly lv: L
 
 /** The name of the volume in that of one of its versions. */
 function diskIn(version: string): string {
-  return version.slice(VERSION_PREFIX.length, version.lastIndexOf("_"));
+  const lv = basename(version);
+  return `${dirname(version)}/${lv.slice(VERSION_PREFIX.length, lv.lastIndexOf("_"))}`;
 }
 
 /** Only the versions that were set aside with a deleted guest, under the names that they had before. */
 function withSavedVersions(thin: ThinNode): ThinNode {
   const volumes = [...thin.volumes].flatMap(([name, lv]) => {
     if (!lv.name.startsWith(VERSION_PREFIX) || parseVersionName(name)) return [];
-    const volume = volumeOf(`${dirname(name)}/${diskIn(lv.name)}`);
+    const volume = volumeOf(diskIn(name));
     return [[versionName(volume, lv.name.split("_").at(-1) ?? ""), lv] as const];
   });
   return { ...thin, volumes: new Map(volumes) };

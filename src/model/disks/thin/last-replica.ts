@@ -3,7 +3,7 @@
  * from a backup, or be newer than the one from which a failover has started the guest. It then becomes saved data first.
  */
 
-import { basename, dirname } from "node:path/posix";
+import { dirname } from "node:path/posix";
 import { clock } from "../../../host/clock.ts";
 import { parseGuestConfig } from "../../../pve/guests/config.ts";
 import { isSameGuest } from "../../../pve/guests/identity.ts";
@@ -99,7 +99,7 @@ export async function saveReplica(
       await snapshotLvs(node, [
         {
           origin: lvOf(lv),
-          name: basename(dataset),
+          name: store.lvNameOf(dataset),
           tags: [`tmx.sync=${replica.name}`, `tmx.bytes=${bytes}`],
           as: "sealed",
         },
@@ -113,7 +113,7 @@ export async function saveReplica(
   for (const { name, disks } of points)
     for (const { volume, lv, isPartial } of disks)
       if (!isPartial && replica.disks.some((one) => one.volume === volume))
-        await renameLv(node, lvOf(lv), basename(versionName(savedName(id, volume), name)));
+        await renameLv(node, lvOf(lv), store.lvNameOf(versionName(savedName(id, volume), name)));
   const text = await readVersionConfig(node, replica);
   if (text !== undefined) await saveConfig(here, id, withPresentNames(text, replica));
   const pools = [...new Set(replica.disks.map(({ volume }) => dirname(volume)))];

@@ -1,6 +1,7 @@
 /**
  * Translates between the features' names, such as "lvmthin:local-lvm/vm-100-disk-0", and the logical volumes of one node.
  * Whatever is named after a disk is in that disk's pool, which an alias may put into another storage than its name says.
+ * A twin's alias also changes the volume's name, so the name for an LVM command never comes from the features' name.
  */
 
 import { basename, dirname } from "node:path/posix";
@@ -11,17 +12,22 @@ import { parseSections } from "../../../pve/files/section-file.ts";
 import {
   type Alias,
   aliasesIn,
-  counterpartOf,
+  diskOfAlias,
+  diskOfVolid,
   isThinStorage,
+  placeOn,
   readAliases,
   type Storage,
+  translatorFor,
+  withPlace,
 } from "../../../pve/files/thin-storages.ts";
 import { parseGuestConfig, volumesOf } from "../../../pve/guests/config.ts";
 import { configPath } from "../../../pve/guests/guest.ts";
+import { ownerOfVolume, volumeName } from "../../../pve/guests/storage.ts";
 import { substituteFor, thinPoolIn, thinStoragesOn } from "../../../pve/guests/storage-on-node.ts";
 import { isNodeName, readNodeName } from "../../../pve/node.ts";
 import { findLv, type Lv, listThin, type ThinListing, type ThinPool } from "../../../storage/thin/list.ts";
-import { guestOfDisk, isThin, shownName, THIN_PREFIX } from "../../../storage/volume-names.ts";
+import { isThin, shownName, THIN_PREFIX } from "../../../storage/volume-names.ts";
 import type { Scope } from "../volume.ts";
 
 export interface ThinNode {
@@ -31,6 +37,10 @@ export interface ThinNode {
   readonly pools: ReadonlyMap<string, ThinPool>;
   /** All thin volumes and snapshots in the node's storages, by "lvmthin:STORAGE/LV". */
   readonly volumes: ReadonlyMap<string, Lv>;
+  /** The name that a volume has in LVM, or has to get. */
+  lvNameOf(name: string): string;
+  /** Whether a volume belongs in the pool that has this one. */
+  isPlaceOf(name: string, lv: Lv): boolean;
   /** Where a volume is, or has to be created. Throws E_COPY_STORAGE if the node has no pool for it. */
   placeOf(name: string): { readonly vg: string; readonly pool: string; readonly lv: string };
 }
@@ -41,8 +51,9 @@ export async function readThin(node: Reader): Promise<ThinNode> {
   const storages = await readAliases(node, sections);
   const name = isNodeName(node.name) || !storages.some(isThinStorage) ? node.name : await readNodeName(node);
   const listing = thinStoragesOn(storages, name).length > 0 ? await listThin(node) : { pools: [], lvs: [] };
-  const aliases = aliasesIn(storages).map((alias) => followMove(node, name, alias, storages, listing));
-  return thinNodeOf(name, storages, listing, await Promise.all(aliases));
+  const disks = [...Map.groupBy(aliasesIn(storages), diskOfAlias)];
+  const aliases = disks.map(([disk, own]) => followMove(node, name, disk, own, storages, listing));
+  return thinNodeOf(name, storages, listing, (await Promise.all(aliases)).flat());
 }
 
 /** Throws E_TAKEOVER if the node lacks one of the scope's `pools`, whose volumes would seem to be gone. */
@@ -60,26 +71,30 @@ export async function readScope(node: Reader, { pools = [] }: Scope): Promise<Th
   );
 }
 
-/** A disk may have been moved or created in another storage of its alias, which only the next sync records. */
+/** A disk may have been moved or created under another ID of its aliases, which only the next sync records. */
 async function followMove(
   reader: Reader,
   node: string,
-  alias: Alias,
+  disk: string,
+  aliases: readonly Alias[],
   storages: readonly Storage[],
   { lvs }: ThinListing,
-): Promise<Alias> {
-  const { lv, nodes } = alias;
-  const recorded = nodes.get(node) ?? alias.storage;
-  const others = thinStoragesOn(storages, node).filter(
-    (one) =>
-      one.id !== recorded && one.aliases?.includes(alias) && findLv(lvs, { ...thinPoolIn(one), name: lv }),
+): Promise<readonly Alias[]> {
+  const recorded = placeOn(aliases, disk, node) ?? disk;
+  const names = new Set([volumeName(disk), ...aliases.map(({ lv }) => lv)]);
+  const others = thinStoragesOn(storages, node)
+    .flatMap((one) =>
+      [...names].flatMap((name) => (findLv(lvs, { ...thinPoolIn(one), name }) ? `${one.id}:${name}` : [])),
+    )
+    .filter((volid) => volid !== recorded && diskOfVolid(storages, volid) === disk);
+  if (others.length === 0) return aliases;
+  const paths = (["qm", "pct"] as const).map((tool) =>
+    configPath({ id: ownerOfVolume(disk) ?? "", tool }, node),
   );
-  if (others.length === 0) return alias;
-  const paths = (["qm", "pct"] as const).map((tool) => configPath({ id: guestOfDisk(lv) ?? "", tool }, node));
   const texts = await Promise.all(paths.map((path) => readPveFile(reader, path)));
   const volids = volumesOf(parseGuestConfig(texts.join(""))).map(({ volid }) => volid);
-  const used = [recorded, ...others.map(({ id }) => id)].find((id) => volids.includes(`${id}:${lv}`));
-  return used === undefined ? alias : { ...alias, nodes: new Map(nodes).set(node, used) };
+  const used = [recorded, ...others].find((volid) => volids.includes(volid)) ?? recorded;
+  return used === recorded ? aliases : withPlace(aliases, disk, node, used);
 }
 
 /** The same from what has been read already. */
@@ -94,10 +109,9 @@ export function thinNodeOf(
     const pool = findLv(listing.pools, thinPoolIn(storage));
     if (pool) own.set(storage.id, pool);
   }
-  const translate = (id: string, lv: string) => {
-    const alias = aliases.find((one) => isNamedAfter(lv, one.lv));
-    return alias ? counterpartOf(alias, node, id) : id;
-  };
+  const translate = translatorFor(aliases, node);
+  const locate = (name: string) =>
+    translate({ storage: dirname(name).slice(THIN_PREFIX.length), lv: basename(name) });
   const pools = storages.filter(isThinStorage).flatMap((storage) => {
     const pool = own.get(storage.id) ?? own.get(substituteFor(storages, storage, node)?.id ?? "");
     return pool ? [[`${THIN_PREFIX}${storage.id}`, pool] as const] : [];
@@ -105,16 +119,23 @@ export function thinNodeOf(
   const volumes = [...own].flatMap(([id, pool]) =>
     listing.lvs
       .filter((lv) => lv.vg === pool.vg && lv.pool === pool.name)
-      .map((lv) => [`${THIN_PREFIX}${translate(id, lv.name)}/${lv.name}`, lv] as const),
+      .map((lv) => {
+        const named = translate({ storage: id, lv: lv.name });
+        return [`${THIN_PREFIX}${named.storage}/${named.lv}`, lv] as const;
+      }),
   );
   return {
     name: node,
     storages,
     pools: new Map(pools),
     volumes: new Map(volumes),
+    lvNameOf: (name) => locate(name).lv,
+    isPlaceOf(name, lv) {
+      const pool = own.get(locate(name).storage);
+      return pool?.vg === lv.vg && pool.name === lv.pool;
+    },
     placeOf(name) {
-      const lv = basename(name);
-      const id = translate(dirname(name).slice(THIN_PREFIX.length), lv);
+      const { storage: id, lv } = locate(name);
       const pool = own.get(id);
       if (pool) return { vg: pool.vg, pool: pool.name, lv };
       throw new UserError("E_COPY_STORAGE", `${node} does not have the LVM-thin storage "${id}" for ${lv}`, {
@@ -123,9 +144,4 @@ export function thinNodeOf(
       });
     },
   };
-}
-
-/** This covers the disk itself, Proxmox's snapshots of it, its versions and its saved data. */
-function isNamedAfter(lv: string, disk: string): boolean {
-  return ["_", "-"].some((before) => `_${lv}_`.includes(`${before}${disk}_`));
 }

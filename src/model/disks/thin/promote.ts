@@ -63,7 +63,7 @@ export async function promote(
   const isRenaming = disks.some(({ present }) => present) && disks.every(isMade);
   const provisionalOf = ({ source, volume }: Disk) => ({
     vg: source.vg,
-    name: PROMOTING_PREFIX + basename(volume),
+    name: PROMOTING_PREFIX + thin.lvNameOf(volume),
   });
   await because(`a command has asked for guest ${guest.id} to continue from its replica`, async () => {
     if (!isRenaming) {
@@ -93,7 +93,7 @@ export async function promote(
           await clearMmp(node, provisionalOf(disk));
     }
     for (const disk of disks)
-      if (!isRenaming || !disk.present) await renameLv(node, provisionalOf(disk), basename(disk.volume));
+      if (!isRenaming || !disk.present) await renameLv(node, provisionalOf(disk), thin.lvNameOf(disk.volume));
   });
 }
 
@@ -103,8 +103,8 @@ async function readRenamed(cluster: Cluster, node: PveNode, guest: GuestSetup) {
   const [config, thin] = await read();
   if (withFollowedNames(thin, [guest]) === thin) return [config, thin] as const;
   // No sync has recorded where this node keeps the volumes with the new names.
-  await recordAliases(config, { guest: guest.id, target: node.name }, guest);
-  await followNames(node, thin, guest);
+  await recordAliases(config, guest, node.name);
+  await followNames(node, thin, guest, await readThin(node));
   return read();
 }
 

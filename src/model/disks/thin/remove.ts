@@ -1,8 +1,7 @@
 /** Deletes replicas and unfinished initial syncs, but never a version that may have data of its own. */
 
-import { basename } from "node:path/posix";
 import { replaceVolumes } from "../../../pve/guests/config.ts";
-import { volumeName } from "../../../pve/guests/storage.ts";
+import { datasetIn } from "../../../pve/guests/storage.ts";
 import type { PveNode } from "../../../pve/nodes.ts";
 import { findJob } from "../../../pve/replication/jobs.ts";
 import { renameLv } from "../../../storage/thin/lvm.ts";
@@ -108,13 +107,14 @@ export async function renumber(
   const store = await readStore(home);
   const live = store.lvs.filter(({ name }) => name === renamed);
   const histories = disksIn(store).flatMap((disk) => (isLinked(disk, live) ? disk.version.history : []));
-  for (const node of [...nodes, home])
-    for (const { volume, lv, version, isPartial } of disksIn(await readStore(node))) {
+  for (const node of [...nodes, home]) {
+    const own = await readStore(node);
+    for (const { volume, lv, version, isPartial } of disksIn(own)) {
       if (volume !== old || isPartial || !histories.includes(version.history)) continue;
       const text = await readVersionConfig(node, version);
-      const rename = (volid: string) =>
-        volumeName(volid) === basename(old) ? volid.replace(basename(old), basename(renamed)) : volid;
+      const rename = (volid: string) => (datasetIn(own.storages, volid) === old ? shownName(renamed) : volid);
       if (text !== undefined) await writeVersionConfig(node, version, replaceVolumes(text, rename));
-      await renameLv(node, lvOf(lv), basename(versionName(renamed, version.name)));
+      await renameLv(node, lvOf(lv), own.lvNameOf(versionName(renamed, version.name)));
     }
+  }
 }

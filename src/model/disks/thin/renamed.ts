@@ -7,10 +7,10 @@ import { basename, dirname } from "node:path/posix";
 import { because } from "../../../host/unattended.ts";
 import { parseGuestConfig, replaceVolumes, volumesOf } from "../../../pve/guests/config.ts";
 import type { GuestSetup } from "../../../pve/guests/guest.ts";
-import { datasetIn, volumeName } from "../../../pve/guests/storage.ts";
+import { datasetIn } from "../../../pve/guests/storage.ts";
 import type { PveNode } from "../../../pve/nodes.ts";
 import { renameLv } from "../../../storage/thin/lvm.ts";
-import { guestOfDisk } from "../../../storage/volume-names.ts";
+import { guestOfDisk, shownName } from "../../../storage/volume-names.ts";
 import { versionName } from "./layout.ts";
 import type { ThinNode } from "./pools.ts";
 import type { StoredVersion } from "./store.ts";
@@ -65,17 +65,30 @@ export function withFollowedNames(thin: ThinNode, guests: readonly GuestSetup[])
   return { ...thin, volumes: new Map([...thin.volumes].map(([name, lv]) => [names.get(name) ?? name, lv])) };
 }
 
-/** Call this only if the guest continues the replica. It can be repeated. Returns whether anything was renamed. */
-export async function followNames(node: PveNode, thin: ThinNode, guest: GuestSetup): Promise<boolean> {
+/**
+ * Call this only if the guest continues the replica. It can be repeated. `placed` is the node once the places of the new
+ * names have been recorded. Returns whether anything was renamed.
+ */
+export async function followNames(
+  node: PveNode,
+  thin: ThinNode,
+  guest: GuestSetup,
+  placed = thin,
+): Promise<boolean> {
   const found = findRenames(thin, guest);
-  const renames =
-    found === "unclear" ? [] : found.filter(({ lv, final }) => lv.stored.name !== basename(final));
+  const renames = (found === "unclear" ? [] : found)
+    .map(({ lv: { stored: lv }, spare, final }) => {
+      // In another pool than its place, the name would mean another disk.
+      const name = placed.isPlaceOf(final, lv) ? placed.lvNameOf(final) : basename(spare);
+      return { lv, spare: basename(spare), final: name };
+    })
+    .filter(({ lv, final }) => lv.name !== final);
   const rename = async (vg: string, from: string, to: string) => {
-    if (from !== to) await renameLv(node, { vg, name: basename(from) }, basename(to));
+    if (from !== to) await renameLv(node, { vg, name: from }, to);
   };
   await because(`a migration has renamed the disks of guest ${guest.id}`, async () => {
-    for (const { lv, spare } of renames) await rename(lv.stored.vg, lv.name, spare);
-    for (const { lv, spare, final } of renames) await rename(lv.stored.vg, spare, final);
+    for (const { lv, spare } of renames) await rename(lv.vg, lv.name, spare);
+    for (const { lv, spare, final } of renames) await rename(lv.vg, spare, final);
   });
   return renames.length > 0;
 }
@@ -85,6 +98,6 @@ export function withPresentNames(text: string, { disks }: StoredVersion): string
   const slots = new Map(volumesOf(parseGuestConfig(text)).map(({ volid, slot }) => [volid, slot]));
   return replaceVolumes(text, (volid) => {
     const disk = disks.find(({ slot }) => slot !== undefined && slot === slots.get(volid));
-    return disk ? volid.replace(volumeName(volid), basename(disk.volume)) : volid;
+    return disk ? shownName(disk.volume) : volid;
   });
 }

@@ -15,7 +15,7 @@ import { pauseJobs, resumeJobs } from "../../activity/pauses.ts";
 import type { Cluster } from "../../cluster.ts";
 import type { InitialSync } from "../../records/initial-syncs.ts";
 import { formatRate } from "../../uplinks.ts";
-import { recordAliases } from "../aliases.ts";
+import { nameOnTarget } from "../names.ts";
 import {
   noteProgress,
   type Replica,
@@ -29,6 +29,7 @@ import { allOf } from "./follow.ts";
 import { findIrreplaceable, saveReplica } from "./last-replica.ts";
 import { identityOf } from "./layout.ts";
 import { readPair, type Side, sideOf } from "./pair.ts";
+import { choosePools, readPlacedPair } from "./places.ts";
 import { assertNoOlderNodes, assertThinReady, thinNotes } from "./refusals.ts";
 import { assertRoom, dataBytes, usedIn } from "./room.ts";
 import { findUnsent, syncOnce, takeFor } from "./run.ts";
@@ -87,21 +88,27 @@ function asReplica(cluster: Cluster, facts: Facts): Replica {
       ({ volume, slot }) =>
         volume === name || setup.disks.some((one) => one.dataset === name && one.slot === slot),
     );
-  const disks = guest.volumes
+  const chosen = choosePools(setup, source, target);
+  const volumes = guest.volumes.map((one) => ({
+    ...one,
+    targetStorage: chosen.get(one.dataset)?.id ?? one.targetStorage,
+  }));
+  const disks = volumes
     .filter(({ dataset }) => !job || !isOnTarget(dataset))
     .map((one) => ({ ...one, isEncrypted: false, missingBytes: missingOf(one.dataset) }));
+  const unsent = volumes.map((one) => ({ dataset: nameOnTarget(one), bytes: missingOf(one.dataset) }));
   function missingOf(name: string): number {
     if (isOnTarget(name)) return 0;
     const begun = target.unfinished.flatMap((one) => one.disks).find(({ volume }) => volume === name);
     return Math.max(0, dataBytes(source.store, name) - (begun ? dataBytes(target.store, begun.lv.name) : 0));
   }
   return {
-    ...{ guest, job, lastSync, disks, source: from, target: to },
+    ...{ guest: { ...guest, volumes }, job, lastSync, disks, source: from, target: to },
     jobKind: "thin",
     notes: thinNotes(setup),
     onSource: usagesOf(source.store),
     onTarget: usagesOf(target.store),
-    unsent: names.map((dataset) => ({ dataset, bytes: missingOf(dataset) })),
+    unsent,
     // A linked clone does not depend on its template.
     missingTemplates: () => [],
     assertSupported: (mayRiskKernel) =>
@@ -114,8 +121,7 @@ function asReplica(cluster: Cluster, facts: Facts): Replica {
         names.map((dataset) => ({ dataset, bytes: 0 })),
       );
       // The target's storages have no aliases before the first sync.
-      const needs = names.map((dataset) => ({ dataset, bytes: missingOf(dataset) }));
-      assertRoom(to.name, target.store, needs, ({ pools }, name) => pools.get(dirname(name)));
+      assertRoom(to.name, target.store, unsent, ({ pools }, name) => pools.get(dirname(name)));
     },
     settingsSteps: (settings) => (job ? [settingsStep(cluster, from, job, settings)] : []),
     beginSeed: () => beginSeed(cluster, facts, names),
@@ -155,8 +161,7 @@ async function beginSeed(
     fix: "wait for that to end, then run the same command again",
   });
   if (!(await pause(cluster, job))) throw busy;
-  await recordAliases(await cluster.config(), id);
-  const pair = await readPair(cluster, id);
+  const pair = await readPlacedPair(cluster, id);
   const irreplaceable = await findIrreplaceable(pair);
   if (irreplaceable) await saveReplica(pair, irreplaceable);
   if (typeof (findUnsent(pair.source, pair.target, names) ?? (await takeFor(pair, job?.id))) === "string")

@@ -3,7 +3,9 @@
 import { dirname } from "node:path/posix";
 import { UserError } from "../../../errors.ts";
 import { size } from "../../../format.ts";
+import type { Section } from "../../../pve/files/section-file.ts";
 import { findLv, lvPath, type ThinPool } from "../../../storage/thin/list.ts";
+import { THIN_PREFIX } from "../../../storage/volume-names.ts";
 import { THIN_LIMITS } from "../../parts/thin.ts";
 import { RoomError, type SpaceNeed } from "../../storages/space.ts";
 import type { ThinNode } from "./pools.ts";
@@ -62,6 +64,13 @@ function problemOf(pool: ThinPool, bytes: number): string | undefined {
 
 export function roomIn(pool: ThinPool, limit: number = THIN_LIMITS.refuse): number {
   return Math.max(0, Math.round(limit * pool.sizeBytes) - usedIn(pool));
+}
+
+/** How much a storage's pool takes before it is reported as filling, or before a replica is refused. */
+export function freeIn({ pools }: Pick<ThinNode, "pools">, { id }: Section, purpose: "move" | "replica") {
+  const pool = pools.get(THIN_PREFIX + id);
+  if (pool?.dataPercent === undefined) return undefined;
+  return roomIn(pool, purpose === "move" ? THIN_LIMITS.alert : THIN_LIMITS.refuse);
 }
 
 /** It is unknown for an inactive pool. The receiver of a transfer checks the limit again. */

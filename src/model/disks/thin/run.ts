@@ -7,7 +7,6 @@
  * 4. It deletes the older syncs, and lets the target's points follow the source's (follow.ts).
  */
 
-import { basename } from "node:path/posix";
 import { UserError } from "../../../errors.ts";
 import { clock } from "../../../host/clock.ts";
 import { readOwner } from "../../../pve/files/pve-files.ts";
@@ -22,7 +21,6 @@ import { readFailovers, readOpenFailovers } from "../../records/failover-file.ts
 import { oldDisksOf } from "../../records/failovers.ts";
 import { isBeingHandedOver } from "../../records/migration.ts";
 import { COMPARE_UNIT, GUEST_COPIES } from "../../records/protection.ts";
-import { recordAliases } from "../aliases.ts";
 import { replicatedGuest } from "../replicated-guest.ts";
 import { isDamaged } from "./basis.ts";
 import { dropUnsent, fetchPoints, prunePoints, pruneSyncs, sendPoints } from "./follow.ts";
@@ -30,6 +28,7 @@ import { isLinked, liveVolumes } from "./history.ts";
 import { findIrreplaceable, saveReplica } from "./last-replica.ts";
 import { isAmong } from "./layout.ts";
 import { type Pair, readPair, type Side } from "./pair.ts";
+import { readPlacedPair } from "./places.ts";
 import { followNames } from "./renamed.ts";
 import { assertRoom } from "./room.ts";
 import { type SendOptions, sendVersion } from "./send.ts";
@@ -53,8 +52,7 @@ export async function syncOnce(cluster: Cluster, job: Job, given: SyncOptions = 
     given.onWait?.(reason);
     return "busy" as const;
   };
-  await recordAliases(await cluster.config(), job);
-  const pair = await readPair(cluster, job);
+  const pair = await readPlacedPair(cluster, job);
   const { guest, source, target } = pair;
   if (source.node.name === target.node.name) return "stopped";
   const reason = (await whyBusy(source.node, guest)) ?? (await whyRefused(pair));
@@ -146,7 +144,7 @@ async function whyRefused({
   );
   const staying =
     used.length > 0 ? (await readFailovers(cluster.here, guest.id)).flatMap(oldDisksOf).map(volumeName) : [];
-  const isLeftOver = used.some(({ name }) => !staying.includes(basename(name)));
+  const isLeftOver = used.some((lv) => !staying.includes(lvOf(lv).name));
   if (isLeftOver) await startComparison(cluster, node, guest.id);
   const isUnsaved = isLeftOver || versions.some(({ isHeld }) => isHeld);
   return isUnsaved ? `${node.name} has data of the guest that has not been saved yet` : undefined;
@@ -190,7 +188,9 @@ export function findUnsent(
       takenOn === source.node.name &&
       takenFor === target.node.name &&
       serial > (target.replica?.serial ?? 0) &&
-      disks.every(({ volume, lv }) => volumes.includes(volume) && lv.origin === basename(volume)),
+      disks.every(
+        ({ volume, lv }) => volumes.includes(volume) && lv.origin === source.store.lvNameOf(volume),
+      ),
   );
 }
 

@@ -1,6 +1,5 @@
 /** Saved data on LVM-thin is a whole volume under a `savedName`. It stays on the node on which it was written. */
 
-import { basename } from "node:path/posix";
 import { UserError } from "../../../errors.ts";
 import type { Host } from "../../../host/host.ts";
 import { type Lv, lvPath } from "../../../storage/thin/list.ts";
@@ -41,13 +40,13 @@ export async function keepVolume(node: Host, thin: ThinNode, name: string, saved
     remove: lv.tags.filter((tag) => /^tmx\.(?:bytes|fork|forkMs)=/.test(tag)),
     add: [`tmx.bytes=${bytes}`, ...(fork ? [`tmx.fork=${fork.guid}`, `tmx.forkMs=${fork.timeMs}`] : [])],
   });
-  await renameLv(node, lv, basename(saved));
+  await renameLv(node, lv, thin.lvNameOf(saved));
 }
 
 /** Lets Proxmox's snapshots follow a volume. It would otherwise delete them with the next disk of that name. */
 export async function keepSnapshots(node: Host, thin: ThinNode, name: string, saved: string): Promise<void> {
   for (const [snapshot, lv] of snapshotsOf(thin, name))
-    await renameLv(node, lv, `${SNAPSHOT_PREFIX}${basename(saved)}_${snapshot}`);
+    await renameLv(node, lv, `${SNAPSHOT_PREFIX}${thin.lvNameOf(saved)}_${snapshot}`);
 }
 
 /** LVM would rename a volume under a guest that is writing to it. */

@@ -145,7 +145,7 @@ async function sendCopies(
       if (!isSent || (await mustStop?.())) return false;
       if (copy === copies.at(-1)) await beforeLast?.();
       const { vg, lv } = there.placeOf(copy.name);
-      await renameLv(to, { vg, name: basename(partialName(copy.name)) }, lv);
+      await renameLv(to, { vg, name: there.lvNameOf(partialName(copy.name)) }, lv);
       return true;
     });
     if (!isDone) return false;
@@ -173,7 +173,7 @@ async function transfer(
   through: (stream: AsyncIterable<Uint8Array>) => AsyncIterable<Uint8Array>,
 ): Promise<void> {
   const { vg, pool } = there.placeOf(final);
-  const name = basename(partialName(final));
+  const name = there.lvNameOf(partialName(final));
   const earlier = there.volumes.get(partialName(final));
   // A transfer that resumes does not look at what lies before its checkpoint.
   if (earlier?.tags.includes(DAMAGED_TAG)) await removeLvs(to, [earlier]);

@@ -1,6 +1,5 @@
 /** Reads and deletes the versions on one node. Each node that has a version also has its configuration, in a local file. */
 
-import { basename } from "node:path/posix";
 import type { Host, Reader } from "../../../host/host.ts";
 import { findLv, type Lv, type LvName, listThin } from "../../../storage/thin/list.ts";
 import { removeLvs } from "../../../storage/thin/lvm.ts";
@@ -12,7 +11,7 @@ export interface Store extends ThinNode {
 }
 
 /** Its `name` is "lvmthin:STORAGE/LV". LVM's commands need `lvOf`. */
-export type StoredLv = Lv;
+export type StoredLv = Lv & { readonly lvName?: string };
 export type StoredVersion = ThinVersion<StoredLv>;
 export type StoredDisk = VersionDisk<StoredLv>;
 
@@ -21,11 +20,12 @@ export async function readStore(node: Reader): Promise<Store> {
 }
 
 export function storeOf(thin: ThinNode): Store {
-  return { ...thin, lvs: [...thin.volumes].map(([name, lv]) => ({ ...lv, name })) };
+  return { ...thin, lvs: [...thin.volumes].map(([name, lv]) => ({ ...lv, name, lvName: lv.name })) };
 }
 
-export function lvOf(lv: StoredLv): Lv {
-  return { ...lv, name: basename(lv.name) };
+/** It also takes a volume that has LVM's name already. */
+export function lvOf({ lvName, ...lv }: StoredLv): Lv {
+  return { ...lv, name: lvName ?? lv.name };
 }
 
 /** It is not in /etc/pve, so that a sync writes nothing there, and a split cannot part a version from its configuration. */

@@ -80,7 +80,7 @@ export function takeVersion(
       const first = index === 0 ? partialName(final) : final;
       return {
         origin,
-        name: basename(first),
+        name: store.lvNameOf(first),
         final,
         tags: versionTags(label, index, slot),
         as: "sealed",
@@ -96,7 +96,7 @@ export function takeVersion(
       }
       await writeVersionConfig(home, label, storedText(guest));
       for (const one of snapshots.slice(0, 1))
-        await renameLv(home, { vg: one.origin.vg, name: one.name }, basename(one.final));
+        await renameLv(home, { vg: one.origin.vg, name: one.name }, store.lvNameOf(one.final));
     } catch (error) {
       // The next attempt repeats this.
       await find(unfinishedIn)

@@ -4,7 +4,7 @@
  * The node's versions stay, and the next sync builds on them.
  */
 
-import { basename, dirname } from "node:path/posix";
+import { dirname } from "node:path/posix";
 import { clock } from "../../../host/clock.ts";
 import { readAttachedDatasets } from "../../../pve/guests/attached.ts";
 import { isReplicated, volumesOf } from "../../../pve/guests/config.ts";
@@ -240,7 +240,7 @@ export async function setAside(node: PveNode, record: SavedScope, volumes: reado
     if (store.volumes.has(name)) continue;
     const bytes = await unsharedBytes(node, origin).catch(() => lv.sizeBytes);
     const tags = [`tmx.bytes=${bytes}`, `tmx.history=${replica?.history}`, `tmx.sync=${replica?.name}`];
-    await snapshotLvs(node, [{ name: basename(name), origin, as: "sealed", tags }]);
+    await snapshotLvs(node, [{ name: store.lvNameOf(name), origin, as: "sealed", tags }]);
   }
   const after = await readStore(node);
   const saved = savedOn(node.name, after, record).map(({ dataset }) => dataset);
@@ -253,7 +253,7 @@ export async function setAside(node: PveNode, record: SavedScope, volumes: reado
     kind === "point" && !isPartial && saved.includes(savedName(record, volume));
   for (const version of old)
     for (const { volume, lv } of version.disks.filter((disk) => isKept(version, disk)))
-      await renameLv(node, lvOf(lv), basename(versionName(savedName(record, volume), version.name)));
+      await renameLv(node, lvOf(lv), after.lvNameOf(versionName(savedName(record, volume), version.name)));
   await deleteVersion(
     node,
     ...old.map((one) => ({ ...one, disks: one.disks.filter((disk) => !isKept(one, disk)) })),

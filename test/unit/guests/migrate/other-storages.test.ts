@@ -2,7 +2,7 @@ import { describe, expect, test } from "bun:test";
 import { type Simulator, simulate } from "../../../sim/simulator.ts";
 import { addThinStorage, createLv, lvsOn } from "../../../sim/thin-pools.ts";
 import { failback } from "../failback/simulated.ts";
-import { errorOf, OPTIONS } from "../failover/on-simulator.ts";
+import { OPTIONS } from "../failover/on-simulator.ts";
 import { testFailover } from "../failover/test-one-node.ts";
 import { replicate, untilSynced } from "../replication/simulated.ts";
 import { byHand, dataOf, pointsOf, restoring } from "../restore/with-points.ts";
@@ -130,31 +130,19 @@ function attachNamesake(sim: Simulator): void {
   for (const node of sim.nodes) node.sync();
 }
 
-onNvme("a second disk of the same name stops the sync until it is renamed as advised", async (sim) => {
-  attachNamesake(sim);
-  const { fix } = Object(await errorOf(sim.runJob("100-thin0")));
-  const [, names = "", from = "", to = ""] =
-    /on pve1: lvrename (.*) && sed -i 's\/(.*)\/(.*)\/' \S+pve1\S+100.conf$/.exec(fix) ?? [];
-  await byHand(sim, "stop", "100");
-  await sim.run("pve1", ({ here }) =>
-    here.change({ what: fix, undo: "" }, (writer) => writer.run(["lvrename", ...names.split(" ")])),
-  );
-  editConfig(sim, (text) => text.replace(new RegExp(from), to));
-  await sim.runJob("100-thin0");
-  await failOverFrom(sim);
-  expect(dataOf(sim)).toEqual([["empty"], ["second"]]);
-});
-
-onNvme("a failover leaves that second disk out, and saves it", async (sim) => {
-  attachNamesake(sim);
-  await failOverFrom(sim);
-  const writes = sim.write("100");
-  expect(volidsOf(sim)).toEqual(["local-lvm:vm-100-disk-0"]);
-  await bringBack(sim);
-  await sim.run("pve3", failback());
-  expect([sim.runningOn("100"), dataOf(sim)]).toEqual([["pve1"], [["empty", ...writes]]]);
-  expect(sim.whereIs("second").join()).toContain("pve1:kept-");
-});
+onNvme(
+  "a failover leaves out a second disk of the same name that no sync has seen, and saves it",
+  async (sim) => {
+    attachNamesake(sim);
+    await failOverFrom(sim);
+    const writes = sim.write("100");
+    expect(volidsOf(sim)).toEqual(["local-lvm:vm-100-disk-0"]);
+    await bringBack(sim);
+    await sim.run("pve3", failback());
+    expect([sim.runningOn("100"), dataOf(sim)]).toEqual([["pve1"], [["empty", ...writes]]]);
+    expect(sim.whereIs("second").join()).toContain("pve1:kept-");
+  },
+);
 
 onNvme(
   "a sync follows a disk to the storage of its replica, although the old volume still exists",

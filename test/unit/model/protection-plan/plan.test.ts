@@ -161,3 +161,13 @@ test("an unused volume of a container is attached for its move", () => {
     "pct set 100 --mp0 local-lvm:vm-100-disk-0,mp=/mnt/unused0 && pct move-volume 100 mp0 tank",
   );
 });
+
+test("a disk that does not fit into its usual pool is planned for the target's other one", () => {
+  const storages = [...STORAGES, ...parseSections("lvmthin: big\n\tvgname big\n\tnodes pve2\n")];
+  const room = (bigGib: number): Room => ({
+    freeIn: (_, { id }) => (id === "big" ? bigGib : 10) * GIB,
+    toSend: () => 20 * GIB,
+  });
+  expect(planOf(THIN, { storages, room: room(30) }).disks).toMatchObject([{ targetStorage: "big" }]);
+  expect(fatesOf(THIN, { storages, room: room(15) })).toEqual(["scsi0 blocks no-room free-space"]);
+});

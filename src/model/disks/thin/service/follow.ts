@@ -1,18 +1,19 @@
 /** Proxmox migrates and deletes guests without knowing of tailmox's jobs. This brings the jobs in line afterwards. */
 
-import { basename } from "node:path/posix";
 import type { Host } from "../../../../host/host.ts";
 import { because } from "../../../../host/unattended.ts";
 import { type Section, setting } from "../../../../pve/files/section-file.ts";
 import { findSetup } from "../../../../pve/guests/guest.ts";
 import { haveSameMarks, marksOf } from "../../../../pve/guests/identity.ts";
+import { volumeName } from "../../../../pve/guests/storage.ts";
+import { thinPoolIn } from "../../../../pve/guests/storage-on-node.ts";
 import { isUnderWay, REPLACING, readListedTasks } from "../../../../pve/guests/task-lists.ts";
 import type { ClusterConfig } from "../../../../pve/nodes.ts";
 import { guestOfJob, jobsOf, parseJob, type ReplicaId } from "../../../../pve/replication/jobs.ts";
 import { editJobs } from "../../../../pve/replication/replication.ts";
 import { formatMarks, lastDeletion, marksOfJob, stopRun } from "../../../../pve/replication/thin-jobs.ts";
 import { updateThinState } from "../../../../pve/replication/thin-state.ts";
-import { type Lv, listThin } from "../../../../storage/thin/list.ts";
+import { findLv, type Lv, listThin } from "../../../../storage/thin/list.ts";
 import { isCloudInitName, isThin } from "../../../../storage/volume-names.ts";
 import type { Cluster } from "../../../cluster.ts";
 import { parseQueue, QUEUE_FILE } from "../../../records/initial-syncs.ts";
@@ -112,10 +113,12 @@ async function dropUnusedSyncs(config: ClusterConfig, guest: string): Promise<bo
 /** Even a start that fails for lack of the other disks creates a cloud-init drive. */
 async function hasAllDisks(config: ClusterConfig, guest: string, lvs: readonly Lv[]): Promise<boolean> {
   const setup = await findSetup(config, guest);
-  const names = (setup?.disks ?? [])
-    .flatMap(({ dataset }) => dataset ?? [])
-    .filter((one) => isThin(one) && !isCloudInitName(one));
-  return names.length > 0 && names.every((one) => lvs.some(({ name }) => name === basename(one)));
+  const disks = (setup?.disks ?? []).flatMap(({ dataset = "", storage, volid }) =>
+    storage && isThin(dataset) && !isCloudInitName(dataset)
+      ? { ...thinPoolIn(storage), name: volumeName(volid) }
+      : [],
+  );
+  return disks.length > 0 && disks.every((one) => findLv(lvs, one));
 }
 
 function deleteVersions(
