@@ -5,9 +5,9 @@ import { clock } from "../host/clock.ts";
 import type { InspectedCluster } from "../model/inspection/inspected.ts";
 import {
   formatTestFailover,
+  hasFoundDamage,
   NO_TEST_TAG,
   newestResults,
-  REPLICA_DIFFERS,
   type ScheduledTests,
   TEST_UNIT,
   type TestResult,
@@ -119,14 +119,15 @@ export function testFailoverFindings({ members }: InspectedCluster): Finding[] {
 
 const DANGER = { level: "danger", members: [] } as const;
 
-function failed({ guest, message }: TestResult, home = "NODE"): Finding {
+function failed(result: TestResult, home = "NODE"): Finding {
+  const { guest, message } = result;
   const repeat = `repeat the test: tailmox failover ${home} ${guest} --test`;
   return {
     ...DANGER,
     id: "test-failover-failed",
     guest,
     what: `guest ${guest} failed its test failover: ${message}`,
-    ...(message.includes(REPLICA_DIFFERS)
+    ...(hasFoundDamage(result)
       ? {
           why: "A disk or the memory of one of the two nodes may be failing. The next sync makes the replica equal its source again.",
           fix: `check the disks of both nodes (Disks > Show S.M.A.R.T. values). After that sync, ${repeat}`,

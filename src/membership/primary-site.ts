@@ -47,8 +47,8 @@ export async function readPrimarySite(cluster: Cluster): Promise<PrimarySite> {
 
 function whyImpossible(conf: string): string | undefined {
   const { nodes = [], qdevice = false } = parseCorosyncConf(conf) ?? {};
-  if (nodes.length !== 2) return `it has ${counted(nodes.length, "node")}`;
-  if (qdevice) return "it has a QDevice";
+  if (nodes.length !== 2) return `the cluster has ${counted(nodes.length, "node")}`;
+  if (qdevice) return "the cluster has a QDevice";
   const keys = [...(sectionAt(parseSections(conf), "quorum")?.keys ?? [])];
   const option = keys.find(([key, value]) => key !== "provider" && value !== "0");
   if (option) return `its corosync.conf sets ${option[0]}`;
@@ -64,7 +64,7 @@ async function planPrimarySite(cluster: Cluster, wanted: string | undefined): Pr
   const conf = (await cluster.corosync.read()) ?? "";
   const why = wanted === undefined ? undefined : whyImpossible(conf);
   if (why !== undefined) {
-    throw new UserError("E_USAGE", `this cluster cannot have a primary site: ${why}`, {
+    throw new UserError("E_USAGE", `a primary site is not possible, because ${why}`, {
       likely: "a primary site is for two nodes that have no other way to break a tie",
       fix: "to compare the layouts, run: tailmox help sites",
     });

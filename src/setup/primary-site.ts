@@ -23,8 +23,7 @@ export const primarySiteStage: Stage = {
             detail: `the second vote of ${primary.node} is not counted; run tailmox doctor`,
           };
     }
-    if (primary.kind === "impossible")
-      return { state: "not needed", detail: primary.why.replace(/^it /, "the cluster ") };
+    if (primary.kind === "impossible") return { state: "not needed", detail: primary.why };
     return {
       state: "missing",
       detail: `${await firstNode(cluster)} is read-only while the other node is off`,

@@ -3,7 +3,6 @@
  * the guest's shutdown (docs/facts/proxmox.md#copying-local-disks).
  */
 
-import { UserError } from "../../errors.ts";
 import { longTime, size } from "../../format.ts";
 import type { Cluster } from "../../model/cluster.ts";
 import { moveAdvice } from "../../model/protection-plan/move-advice.ts";
@@ -73,16 +72,8 @@ export async function planFullCopy(
     guest,
     obstacles.map(({ why, fix }) => refusal(guest, why, fix + orReplicate)),
   );
-  const { own, mbit } = await withSafeRate(source, { target: target.name, limitMbit: route.limitMbit }).catch(
-    (error: unknown) => {
-      if (!(error instanceof UserError) || error.code !== "E_BANDWIDTH_UNKNOWN") throw error;
-      throw new UserError(
-        error.code,
-        error.message.replace("the initial sync", `copying ${guest.title}`),
-        error,
-      );
-    },
-  );
+  const request = { target: target.name, limitMbit: route.limitMbit };
+  const { own, mbit } = await withSafeRate(source, request, `copying ${guest.title}`);
   const hasSnapshots = volumes.some(({ volid }) => snapshotsOf(guest, volid).length > 0);
   const whyNotLive =
     route.whyNotLive(mbit) ?? (hasSnapshots ? "Proxmox cannot copy snapshots live" : undefined);

@@ -127,13 +127,13 @@ async function lostJobOf(config: ClusterConfig, record: ReplicaRecord | undefine
 }
 
 /** Falls back on the rate of automatic replication, instead of refusing a request that needs a limit and has none. */
-export async function withSafeRate(source: Host, request: SyncSettings) {
+export async function withSafeRate(source: Host, request: SyncSettings, what?: string) {
   try {
     return { own: request, mbit: await expectedMbit(source, request) };
   } catch (error) {
     if (!(error instanceof UserError) || error.code !== "E_BANDWIDTH_UNKNOWN") throw error;
     const own = { ...request, limitMbit: (await readSettings(source)).peek(REPLICATE_RATE) };
-    return { own, mbit: await expectedMbit(source, own) };
+    return { own, mbit: await expectedMbit(source, own, what) };
   }
 }
 
@@ -176,7 +176,11 @@ export async function planSync(
 }
 
 /** Throws E_BANDWIDTH_UNKNOWN. */
-export async function expectedMbit(source: Host, { target, limitMbit }: SyncSettings): Promise<number> {
+export async function expectedMbit(
+  source: Host,
+  { target, limitMbit }: SyncSettings,
+  what = "the initial sync",
+): Promise<number> {
   const [uplinks, shaping] = await Promise.all([readUplinks(source), readShaping(source)]);
   const linkMbit = reliableRate(source.name, target, uplinks);
   if (limitMbit !== undefined)
@@ -184,7 +188,7 @@ export async function expectedMbit(source: Host, { target, limitMbit }: SyncSett
   if (linkMbit !== undefined && shaping === "ours") return USABLE_SHARE * linkMbit;
   throw new UserError(
     "E_BANDWIDTH_UNKNOWN",
-    `the initial sync could saturate the uplink of ${source.name} and slow down the cluster`,
+    `${what} could saturate the uplink of ${source.name} and slow down the cluster`,
     {
       likely: `corosync traffic is not yet prioritized between ${source.name} and ${target}`,
       fix: "run tailmox bandwidth measure, then tailmox bandwidth apply. Or set a limit well below the link's speed, such as --rate 5mbit",

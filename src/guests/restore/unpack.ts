@@ -53,7 +53,9 @@ export async function planUnpack(cluster: Cluster, point: BackupVersion, found: 
       typeof spaces === "string"
         ? spaces
         : spaces.filter(({ storage }) => poolFor(storage) && isAllowed(poolFor(storage)));
-    return chooseTarget({ tool, ...then }, { config: then, bytes: archive.bytes }, name, allowed);
+    return chooseTarget({ tool, ...then }, { config: then, bytes: archive.bytes }, name, allowed, {
+      hasOverride: false,
+    });
   };
   const onZfs = choose((pool) => mayUseZfs && !isThin(pool));
   const target = "why" in onZfs ? choose((pool) => (isThin(pool) ? mayUseThin : mayUseZfs)) : onZfs;
@@ -61,7 +63,7 @@ export async function planUnpack(cluster: Cluster, point: BackupVersion, found: 
     const command = tool === "qm" ? `qmrestore ${archive.volid} NEWID` : `pct restore NEWID ${archive.volid}`;
     const wanted = [mayUseZfs && "ZFS", mayUseThin && "LVM-thin"].filter(Boolean).join(" or ");
     throw new UserError("E_COPY_ROOM", `the backup cannot be unpacked onto ${wanted} on ${name}`, {
-      likely: target.why.replace(/ \(override .*/, ""),
+      likely: target.why,
       fix: `let Proxmox restore it onto another storage, on ${name}: ${command} --storage STORAGE`,
     });
   }

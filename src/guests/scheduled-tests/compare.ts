@@ -4,7 +4,7 @@ import { reasonOf, UserError } from "../../errors.ts";
 import type { Cluster } from "../../model/cluster.ts";
 import { driver } from "../../model/disks/disks.ts";
 import { syncSoon } from "../../model/disks/replicas.ts";
-import { REPLICA_DIFFERS, type TestResult } from "../../model/records/scheduled-tests.ts";
+import type { TestResult } from "../../model/records/scheduled-tests.ts";
 import type { GuestSetup } from "../../pve/guests/guest.ts";
 import { jobsOf } from "../../pve/replication/jobs.ts";
 import { clusterObstacle } from "./obstacles.ts";
@@ -18,6 +18,7 @@ export async function withComparison(
 ): Promise<TestResult | undefined> {
   const remarks: string[] = [];
   const failures: string[] = [];
+  let isDamaged = false;
   let obstacle: string | undefined;
   const mustStop = async () => {
     obstacle ??= await clusterObstacle(cluster);
@@ -32,7 +33,8 @@ export async function withComparison(
       if (comparison === "unknown")
         remarks.push(`${replica} was not compared, because ${guest.home} no longer has that sync`);
       if (comparison === "different") {
-        failures.push(`${replica} ${REPLICA_DIFFERS}`);
+        failures.push(`${replica} differed from its source`);
+        isDamaged = true;
         await syncSoon(cluster, job);
       }
     } catch (error) {
@@ -42,12 +44,10 @@ export async function withComparison(
     }
     if (obstacle !== undefined) break;
   }
-  if (failures.length > 0)
-    return resultOf(
-      guest.id,
-      "failed",
-      [...failures, ...(result.outcome === "failed" ? [result.message] : [])].join("; "),
-    );
+  if (failures.length > 0) {
+    const message = [...failures, ...(result.outcome === "failed" ? [result.message] : [])].join("; ");
+    return { ...resultOf(guest.id, "failed", message), isDamaged };
+  }
   if (obstacle === undefined) return { ...result, message: [result.message, ...remarks].join("; ") };
   console.log(`The comparison of guest ${guest.id} has given way, because ${obstacle}.`);
   return undefined;

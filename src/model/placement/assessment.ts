@@ -43,6 +43,8 @@ export interface Obstacle {
   readonly why: string;
   /** What to do while the guest's own node is up. */
   readonly fix: string;
+  /** The fix changes the guest on its own node, so it is of no use in an outage. That is implied by an `override`. */
+  readonly needsHome?: boolean | undefined;
   /** The option that lifts the obstacle, which also works when the guest's own node is down. */
   readonly override?: "overcommit" | "changeHardware" | "bridgeMap";
   /** The argument of --map-bridge that plugs the card into the LAN of the node's site, such as "vmbr0=vmbr0". */

@@ -12,9 +12,6 @@ export const NO_TEST_TAG = "tailmox-no-test";
 /** The clones of scheduled tests have VMIDs from here on, above those of `failover --test`. */
 export const FIRST_SCHEDULED_VMID = 999_999_500;
 
-/** The message of a test whose comparison has found damage contains this. */
-export const REPLICA_DIFFERS = "differed from its source";
-
 const guest = z.string().regex(/^\d{1,9}$/);
 
 /** The result of `failover --test` for one node. It is stored with the failovers. */
@@ -61,8 +58,15 @@ const resultJson = z.object({
   atMs: z.number(),
   /** How long a clone that passed took to boot. */
   startMs: z.number().optional(),
+  /** The comparison of its replica with the source has found damage. */
+  isDamaged: z.boolean().optional(),
 });
 export type TestResult = z.output<typeof resultJson>;
+
+/** Format 6 has recorded damage only in the message. */
+export function hasFoundDamage({ isDamaged, message }: TestResult): boolean {
+  return isDamaged ?? message.includes("differed from its source");
+}
 
 export function testResultOf(
   { guest, ok, words, startMs }: TestFailover["guests"][number],

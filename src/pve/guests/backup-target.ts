@@ -16,6 +16,8 @@ export interface TargetOptions {
   readonly restoreTo?: string | undefined;
   /** Restore although the disks would not fit if they were full. */
   readonly mayNotFit?: boolean;
+  /** It is false for a command that cannot set `mayNotFit`. */
+  readonly hasOverride?: boolean;
 }
 
 export type RestoreTarget =
@@ -50,7 +52,7 @@ export function chooseTarget(
   backup: { readonly config: GuestConfig; readonly bytes: number },
   node: string,
   spaces: readonly Space[] | string,
-  { restoreTo, mayNotFit }: TargetOptions = {},
+  { restoreTo, mayNotFit, hasOverride }: TargetOptions = {},
 ): RestoreTarget {
   if (typeof spaces === "string")
     return { why: `the storages of ${node} could not be read: ${spaces}`, fix: `on ${node}: pvesm status` };
@@ -82,7 +84,7 @@ export function chooseTarget(
   const chosen = usable.find(({ avail }) => avail >= needBytes) ?? (mayNotFit ? largest : undefined);
   if (chosen) return { storageId: chosen.storage, needBytes, freeBytes: chosen.avail };
   return {
-    why: tooLittleSpace(needBytes, largest.avail, largest.storage, node),
+    why: tooLittleSpace(needBytes, largest.avail, largest.storage, node, hasOverride),
     fix: `free space on ${largest.storage} of ${node}, or add a storage to it`,
   };
 }
@@ -92,10 +94,11 @@ export function tooLittleSpace(
   freeBytes: number,
   storageId: string,
   node: string,
+  hasOverride = true,
 ): string {
   return (
-    `its disks take up to ${size(needBytes)}, but ${storageId} on ${node} has only ${size(Math.max(0, freeBytes))} free ` +
-    "(override with --accept-risk disk-space)"
+    `its disks take up to ${size(needBytes)}, but ${storageId} on ${node} has only ${size(Math.max(0, freeBytes))} free` +
+    (hasOverride ? " (override with --accept-risk disk-space)" : "")
   );
 }
 

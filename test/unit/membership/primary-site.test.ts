@@ -75,8 +75,8 @@ test("the plan says that waiting for quorum no longer keeps a guest from running
   }));
 
 test.each([
-  [{ nodes: 3 }, "pve1", /it has 3 nodes/],
-  [{ ...PAIR, qdevice: true }, "home", /it has a QDevice/],
+  [{ nodes: 3 }, "pve1", /cluster has 3 nodes/],
+  [{ ...PAIR, qdevice: true }, "home", /cluster has a QDevice/],
   [PAIR, "office", /invalid value/],
   [{ nodes: 2, namedSites: { home: ["pve1", "pve2"] } }, "home", /invalid value/],
 ])("%j refuses the primary site %s", (layout, site, message) =>

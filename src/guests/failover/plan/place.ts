@@ -311,14 +311,14 @@ const OVERRIDES: Readonly<Record<NonNullable<Obstacle["override"]>, string>> = {
 
 /** An obstacle's own fix is of use only if it works without the guest's node and without a new sync. */
 function withAdvice(left: Left): Left {
-  const { guest, assessment } = left;
-  const reasons = assessment?.obstacles.map(({ why, fix, override, mapping }) => {
+  const { assessment } = left;
+  const reasons = assessment?.obstacles.map(({ why, fix, override, mapping, needsHome }) => {
     if (mapping !== undefined) {
-      const own = fix.includes(`on ${guest.home}`) ? "" : `${fix}; or, `;
+      const own = needsHome ? "" : `${fix}; or, `;
       return `${why} (${own}to plug the card into that site's LAN, add --map-bridge ${mapping}; to leave it out, add --change-hardware)`;
     }
     if (override) return `${why} (${OVERRIDES[override]})`;
-    return fix.includes(`on ${guest.home}`) || assessment.source.kind === "none" ? why : `${why} (${fix})`;
+    return needsHome || assessment.source.kind === "none" ? why : `${why} (${fix})`;
   });
   return { ...left, why: reasons ? [...new Set(reasons)].join("; ") : left.why };
 }

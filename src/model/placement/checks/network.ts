@@ -17,10 +17,10 @@ export const checkNetworkCard: Check = (context, key, value) => {
     context.changeHardware({ key, why, fix, ...more }, `without ${key}`, { [key]: undefined });
   const plug = choosePlug(context, key, value, own);
   if ("obstacle" in plug) {
-    const { why, fix, mapping } = plug.obstacle;
+    const { why, fix, mapping, needsHome } = plug.obstacle;
     // A guest that is migrated while it is off would be plugged into the wrong LAN at its next start.
     if (context.isPlanned) return context.blockMigration({ key, ...plug.obstacle });
-    return refuse(why, fix, mapping === undefined ? {} : { override: "bridgeMap", mapping });
+    return refuse(why, fix, mapping === undefined ? {} : { override: "bridgeMap", mapping, needsHome });
   }
   const { reach, value: plugged } = plug;
   const used = reach.bridge;

@@ -9,6 +9,7 @@ import type { Context } from "./context.ts";
 export interface Refusal {
   readonly why: string;
   readonly fix: string;
+  readonly needsHome?: true;
 }
 
 /** Why a card of a recorded LAN cannot be put on the isolated bridge of a node at another site. */
@@ -23,11 +24,13 @@ export function whySiteBound(
     return {
       why: `${router}, and ${node.name} is at another site`,
       fix: `keep it on ${guest.home}, or on another node of that LAN`,
+      needsHome: true,
     };
   if (!propertiesOf(value).has("trunks")) return undefined;
   return {
     why: `${key} has VLAN trunks, which cannot follow it to the site of ${node.name}`,
     fix: `on ${guest.home}: ${SPLIT_TRUNKS}`,
+    needsHome: true,
   };
 }
 
@@ -61,6 +64,7 @@ export function whyNotKept(
   return {
     why: `the LAN of ${key} is not known, and ${own} on ${node.name} may lead to another one`,
     fix: `on ${guest.home}: ${remedy}${override}`,
+    needsHome: true,
   };
 }
 

@@ -131,14 +131,20 @@ function checkRecovery(context: Context, source: Source): void {
   obstacles.splice(
     0,
     Infinity,
-    ...obstacles.map((one) => (one.key === "memory" ? one : { key: one.key, why: one.why, fix: one.fix })),
+    ...obstacles.map((one) =>
+      one.key === "memory"
+        ? one
+        : { code: one.code, key: one.key, why: one.why, fix: one.fix, needsHome: one.override !== undefined },
+    ),
   );
   for (const adjustment of context.adjustments.values()) {
-    const { key, why, fix } = adjustment;
+    const { code, key, why, fix } = adjustment;
     if (startsAnyway(context, adjustment)) continue;
     context.adjustments.delete(key);
     obstacles.push({
+      code,
       key,
+      needsHome: true,
       why: `${why}, and HA does not adjust a guest`,
       fix: `${fix}; or ${leave}, which adjusts it`,
     });
