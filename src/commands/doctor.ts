@@ -90,7 +90,9 @@ async function fix(
     "nothing to do":
       diagnosis.findings.length === 0
         ? []
-        : ["", "--fix cannot correct any of these problems from this host."],
+        : diagnosis.findings.some(({ repair }) => repair)
+          ? ["", "Nothing was changed. A move that a guest would notice needs your yes on a terminal."]
+          : ["", "--fix cannot correct any of these problems from this host."],
     "dry run": [DRY_RUN],
     fixed: ["", ...diagnosis.lines],
   };

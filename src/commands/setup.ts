@@ -20,6 +20,7 @@ import type { ClusterStatus } from "../pve/types.ts";
 import { forSetup, withSetupAdvice } from "../setup/advice.ts";
 import { protectionAfterJoin } from "../setup/before-join.ts";
 import { briefProgress } from "../setup/brief.ts";
+import { REPLACE_POOL } from "../setup/disks.ts";
 import { completeCluster, inspectStages, overviewLines, STAGES, type StageReport } from "../setup/setup.ts";
 import type { Setup } from "../setup/stage.ts";
 import { ownLoginServer } from "../tailnet/cli/login.ts";
@@ -60,6 +61,7 @@ const setupFlags = {
     ...UP_RISKS,
     guest: "the QDevice host is a guest of this cluster, so its vote fails together with its node",
     qdisc: "replace traffic shaping that another program has set on tailscale0",
+    [REPLACE_POOL]: "replace a node's empty thin pool by a ZFS pool, so that it can take replicas from ZFS",
     "subnet-router": "let the tailnet's rules for guests also open a LAN that a subnet router serves",
     "missing-data":
       "no longer needed, because the test always runs guests without data that the other node lacks",

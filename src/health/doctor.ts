@@ -21,8 +21,9 @@ import { stoppedGuestFindings } from "./checks/stopped-guests.ts";
 import { readOffloadFindings } from "./checks/versions.ts";
 import { CHECKS, diagnose, STANDALONE_CHECKS } from "./diagnose.ts";
 import { readGuestFindings, readLeftOutFindings } from "./doctor-guests.ts";
-import { type Finding, ifInTime, reportOf } from "./finding.ts";
+import { type Finding, ifInTime, type Repair, reportOf } from "./finding.ts";
 import { withFootprint } from "./footprint.ts";
+import { readMoveFindings } from "./movable-disks.ts";
 import { readRenamedStorages } from "./renamed-storages.ts";
 import { doctorLines, lateNodes, standaloneLines } from "./report.ts";
 import { withConsequencesHidden } from "./situation/consequences.ts";
@@ -73,11 +74,12 @@ export async function diagnoseCluster(
     readCustomizationFindings(inspection, withinMs),
     readOffloadFindings(inspection, withinMs),
   ]);
-  const [found = [], leftOut = [], renamed = []] = configs
+  const [found = [], leftOut = [], renamed = [], movable = []] = configs
     ? await Promise.all([
         readGuestFindings(cluster, inspection, configs, withinMs),
         readLeftOutFindings(cluster, facts),
         readRenamedStorages(cluster, facts, configs.cluster.storages),
+        ifInTime(readMoveFindings(cluster, configs), 2 * withinMs),
       ])
     : [];
   // The failback attaches a disk that was left out.
@@ -91,6 +93,7 @@ export async function diagnoseCluster(
     ...found.filter((one) => !isLeftOut(one) && !isSetAside(one)),
     ...leftOut,
     ...renamed,
+    ...movable,
     ...(configs ? activityFindings(facts, configs) : []),
   ];
   const network = networkFindings(networkFactsOf(facts, configs), repairCards);
@@ -136,8 +139,11 @@ export async function repairCluster(cluster: Cluster, options: RepairOptions, ui
   const read = () => diagnoseCluster(cluster, options.withinMs, options);
   const before = await read();
   options.onDiagnosis?.(before);
-  const repairs = before.findings.flatMap(({ repair }) => repair ?? []);
-  const unrepaired = before.findings.filter(({ repair }) => !repair);
+  const repairs: Repair[] = [];
+  const ask = options.yes || options.dryRun ? undefined : ui.ask;
+  for (const repair of before.findings.flatMap((one) => one.repair ?? []))
+    if (repair.question === undefined || (await ask?.goOn(repair.question))) repairs.push(repair);
+  const unrepaired = before.findings.filter(({ repair }) => !repair || !repairs.includes(repair));
   const unchanged = { diagnosis: before, fixed: [], isHealthy: !unrepaired.some(isSerious) };
   if (repairs.length === 0) return { outcome: "nothing to do", ...unchanged };
   const { inspection } = before;

@@ -17,6 +17,8 @@ export interface Repair {
   readonly usually: string;
   /** HA is disarmed during any other repair, because it may interrupt corosync or /etc/pve. */
   readonly keepsHaArmed?: true;
+  /** A guest would notice it, so it is part of the plan only if the user answers this question with yes. */
+  readonly question?: string;
   /** Makes the repair, and returns a description of the result. `shellOf` throws if the node was not reached. */
   readonly do: (shellOf: (member: string) => Host) => Promise<StepResult>;
 }

@@ -24,6 +24,7 @@ export { mailToRoot } from "./monitor/notify.ts";
 export { monitorFilesPart, monitorPart } from "./monitor/part.ts";
 export { planMonitorOn } from "./monitor/switch.ts";
 export { parseWebhooks, testMessage, testWebhooks } from "./monitor/webhooks.ts";
+export { readMoves } from "./movable-disks.ts";
 export {
   type GuestFacts,
   type GuestFate,

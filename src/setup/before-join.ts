@@ -3,9 +3,10 @@
 import { reasonOf, UserError } from "../errors.ts";
 import { formatGuests } from "../format.ts";
 import type { Host } from "../host/host.ts";
-import { leftOutDisks, planProtection, stepOf } from "../model/protection-plan/plan.ts";
+import { blockingDisks, leftOutDisks, planProtection, stepOf } from "../model/protection-plan/plan.ts";
 import type { ProtectionPlan } from "../model/protection-plan/types.ts";
 import { describeObstacles, formatLeftOut, MAY_HANG } from "../model/protection-plan/wording.ts";
+import { moveOf } from "../model/remedies/move.ts";
 import { withSetting } from "../pve/files/section-file.ts";
 import { isThinStorage } from "../pve/files/thin-storages.ts";
 import { guestTitle } from "../pve/guests/config.ts";
@@ -78,7 +79,7 @@ function describe(from: Side, to: Side, whyNoThin: string | undefined): string[]
     const node = from.nodes.join(", ");
     const which = `${formatGuests(own.map(vmidOf))} of ${node}`;
     if (why !== undefined)
-      return `!! Not protected by a replica: ${which}, because ${why}. After the join, tailmox replicate shows what to do.`;
+      return `!! Not protected by a replica: ${which}, because ${why}. After the join, ${own.every(hasOffer) ? "setup checks whether it can change that" : "tailmox replicate shows what to do"}.`;
     return [
       `Can be protected by a replica, if there is room for it: ${which}.`,
       ...own
@@ -89,6 +90,13 @@ function describe(from: Side, to: Side, whyNoThin: string | undefined): string[]
         ),
     ];
   });
+}
+
+function hasOffer(plan: ProtectionPlan): boolean {
+  return (
+    moveOf(plan, "unmeasured") !== undefined ||
+    blockingDisks(plan).some(({ remedy }) => remedy.code === "convert-to-zfs")
+  );
 }
 
 function whyNoReplica(plan: ProtectionPlan, whyNoThin: string | undefined): string | undefined {

@@ -9,6 +9,7 @@ import { agreed, type Guide } from "../host/ui.ts";
 import { forSetup } from "./advice.ts";
 import { alertsStage } from "./alerts.ts";
 import { backupsStage } from "./backups.ts";
+import { disksStage } from "./disks.ts";
 import { networkStage, shapingStage } from "./links.ts";
 import { type Preview, previewStage, withConsent } from "./one-plan.ts";
 import { primarySiteStage } from "./primary-site.ts";
@@ -20,6 +21,7 @@ import { testStage } from "./test-failover.ts";
 
 /** The test comes last, so that the initial syncs can run during the other stages. */
 export const STAGES: readonly Stage[] = [
+  disksStage,
   sitesStage,
   qdeviceStage,
   primarySiteStage,
@@ -53,17 +55,21 @@ export async function completeCluster(setup: Setup): Promise<StageReport[]> {
   setup.say("", "What the cluster has, and what it lacks:", ...overviewLines(before));
   const failures: Failures = new Map();
   const { guide, options } = setup;
-  const allowed = STAGES.filter(({ id }) => !options.skip.includes(id));
-  const chosen = guide ? await chooseStages(allowed, setup, facts, guide) : allowed;
+  const allowed = STAGES.filter((stage) => stage !== disksStage && !options.skip.includes(stage.id));
+  // The disks come first and have their own question, because they decide what the other stages can offer.
+  const hasOffers = before.some(({ id, state }) => id === disksStage.id && state === "missing");
+  if (hasOffers) await runIfMissing(disksStage, setup, failures);
+  const now = hasOffers ? await readFacts(setup.cluster) : facts;
+  const chosen = guide ? await chooseStages(allowed, setup, now, guide) : allowed;
   if (guide) await runWithOnePlan(chosen, setup, guide, failures);
   else for (const stage of chosen) await runIfMissing(stage, setup, failures);
   return (await inspectStages(setup)).map((report): StageReport => {
     const { id, state } = report;
     const error = failures.get(id);
     if (error) return { id, state: "failed", detail: error.message, error: detailsOf(error) };
-    // The cluster is safe without the guest network, so the recommended stages alone complete the setup.
-    const isLeftOut = id === networkStage.id && state === "missing" && !chosen.includes(networkStage);
-    return isLeftOut ? { ...report, state: "skipped" } : report;
+    // The cluster is safe without the guest network and with its disks where they are, so the recommended stages alone complete the setup.
+    const isLeftOut = id === disksStage.id || (id === networkStage.id && !chosen.includes(networkStage));
+    return isLeftOut && state === "missing" ? { ...report, state: "skipped" } : report;
   });
 }
 

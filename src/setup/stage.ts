@@ -15,7 +15,7 @@ export interface Stage {
   /** Its name in the overview, in --skip and in --json. */
   readonly id: string;
   readonly title: string;
-  /** Its line in the list of stages. A stage without one only gives advice, and needs no consent. */
+  /** Its line in the list of stages. A stage without one only gives advice, or asks its own questions. */
   readonly offer?: string;
   /** Whether it is selected in that list at first. The default is whenever it is missing. */
   isRecommended?(setup: Setup): boolean;

@@ -59,6 +59,13 @@ function reasonText({ guest, target }: ProtectionPlan, { volume, reason, remedy 
   }
 }
 
+/** Whether the fix only names a command of ours that looks closer. The room for a volume without a size cannot be checked. */
+export function refersOn({ volume, remedy }: UnreplicatedDisk): boolean {
+  return (
+    remedy.code === "convert-to-zfs" || (remedy.code === "move" && !remedy.isMeasured && sizeOf(volume) > 0)
+  );
+}
+
 export function fixOf(plan: ProtectionPlan, disk: UnreplicatedDisk): string {
   const { guest, target } = plan;
   const { volume, remedy } = disk;
@@ -67,9 +74,8 @@ export function fixOf(plan: ProtectionPlan, disk: UnreplicatedDisk): string {
     case "move": {
       const { id } = remedy.storage;
       const include = isReplicated(volume) ? "" : `; then clear "Skip replication" in the options of ${slot}`;
-      // A snapshot or a volume without a size takes no room that could be measured.
-      if (!remedy.isMeasured && sizeOf(volume) > 0)
-        return `move ${slot} to ${id} if both sites have room for its ${size(sizeOf(volume))}. To check that and get the command: tailmox replicate`;
+      if (refersOn(disk))
+        return `move ${slot} to ${id} if both sites have room for it. To check that and get the command: tailmox replicate`;
       const move = isThinStorage(remedy.storage)
         ? moveToThinAdvice(guest, volume, id)
         : moveAdvice(guest, [volume], id);
@@ -106,18 +112,19 @@ export function fixOf(plan: ProtectionPlan, disk: UnreplicatedDisk): string {
 const BACK_UP_FILES =
   "copy the files of bind mounts to another site yourself, because Proxmox's backups skip them too (tailmox help everyday)";
 
+const BACK_UP_DISKS =
+  'set "Backup" on the disks that are left out, and back them up to a storage at another site (tailmox help backups)';
+
 function backUpAdvice(
   { target }: ProtectionPlan,
   { volume, use, reason }: UnreplicatedDisk,
   tooLargeFor: { readonly storage: string; readonly node: string } | undefined,
 ): string {
   if (reason === "bind-mount") return BACK_UP_FILES;
-  const fit = tooLargeFor
-    ? `${volume.slot} may not fit into ${tooLargeFor.storage} on ${tooLargeFor.node}, so `
-    : "";
-  const what = use === "system" ? "the guest" : `the data of ${volume.slot}`;
-  const backUp = `${fit}back up ${what} to a storage at another site (tailmox help backups)`;
-  if (use !== "system" || tooLargeFor) return backUp;
+  if (use !== "system") return BACK_UP_DISKS;
+  const backUp = "back up the guest to a storage at another site (tailmox help backups)";
+  if (tooLargeFor)
+    return `${volume.slot} may not fit into ${tooLargeFor.storage} on ${tooLargeFor.node}, so ${backUp}`;
   if (reason === "no-thin-on-target")
     return `${backUp}. Or create a thin pool on a spare disk of ${target} (Disks > LVM-Thin)`;
   return reason === "no-zfs-on-target"

@@ -2,6 +2,7 @@
 
 import { quote } from "../../host/ssh.ts";
 import { type Section, setting } from "../../pve/files/section-file.ts";
+import { isThinStorage } from "../../pve/files/thin-storages.ts";
 import { isReplicated, volumesOf } from "../../pve/guests/config.ts";
 import type { GuestSetup } from "../../pve/guests/guest.ts";
 import { isAvailableOn, zfsPoolOf } from "../../pve/guests/storage.ts";
@@ -58,8 +59,11 @@ export function conversionOf(
   const [thin] = thinStoragesOn(storages, node);
   const pool = poolOf(zfsPoolOf(storage) ?? "");
   const hasPool = storages.some((one) => isAvailableOn(one, node) && poolOf(zfsPoolOf(one) ?? "") === pool);
-  const isUnused = thin && setting(thin, "nodes") === node && ![...homes.values()].includes(node);
-  return isUnused && !hasPool ? { node, thin, storage } : undefined;
+  // The guests of any other thin pool may need this one for their replicas.
+  const isUnused =
+    storages.filter(isThinStorage).every((one) => setting(one, "nodes") === node) &&
+    ![...homes.values()].includes(node);
+  return thin && isUnused && !hasPool ? { node, thin, storage } : undefined;
 }
 
 /** For two nodes that have a pool of the same name. `taken` are the datasets that are storages of the target. */

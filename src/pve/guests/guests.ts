@@ -10,7 +10,7 @@ import { readGuestNumbers } from "../files/pve-files.ts";
 import { movePveFile } from "../files/write.ts";
 import { listRunning } from "../membership.ts";
 import type { Nodes } from "../nodes.ts";
-import { parseGuestConfig, volumeRole } from "./config.ts";
+import { type GuestVolume, parseGuestConfig, sizeOf, volumeRole } from "./config.ts";
 import { byBootOrder, configPath, type GuestId, type GuestSetup, readSetups } from "./guest.ts";
 import { endedWell, listTasks } from "./qm.ts";
 import { withStoragesOf } from "./storage-on-node.ts";
@@ -151,6 +151,19 @@ export const shutDownGuest: Guests["shutdown"] = (node, { tool, id }, { timeoutS
   const argv = [tool, "shutdown", id, "--timeout", String(timeoutS)] as const;
   return force ? order(node, [...argv, "--forceStop", "1"], timeoutS * 1_000 + 300_000) : order(node, argv);
 };
+
+/** Copies a volume to another storage of its node, and then deletes it. Throws E_GUEST_FAILED. */
+export function moveVolume(
+  node: Host,
+  { tool, id }: GuestId,
+  volume: GuestVolume,
+  storage: string,
+): Promise<void> {
+  const verb = tool === "qm" ? (["qm", "disk", "move"] as const) : (["pct", "move-volume"] as const);
+  // A hard disk or a NAS delivers at least 5 MB/s, so a copy that takes longer hangs.
+  const timeoutMs = Math.min(LONGEST_TIMER_MS, Math.round(600_000 + sizeOf(volume) / 5_000));
+  return order(node, [...verb, id, volume.slot, storage, "--delete", "1"], timeoutMs);
+}
 
 export async function isRunning(node: Reader, guest: GuestId): Promise<boolean> {
   return (await readState(node, guest)) !== "stopped";

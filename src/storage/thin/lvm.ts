@@ -105,6 +105,20 @@ export function removeLvs(host: Host, lvs: readonly LvName[]): Promise<void> {
   );
 }
 
+/** Without --force, LVM would ask before it removes a volume in the pool. Nobody can answer, so it then refuses. */
+export function removeEmptyPool(host: Host, pool: LvName): Promise<void> {
+  const commands: Argv[] = [
+    ["lvchange", "-an", lvPath(pool)],
+    ["lvremove", lvPath(pool)],
+  ];
+  return change(host, commands, { verb: "delete", object: `the empty thin pool ${lvPath(pool)}` });
+}
+
+/** Creates a volume outside of any thin pool, with nearly all of the group's free space. */
+export function createPlainLv(host: Host, { vg, name }: LvName): Promise<void> {
+  return change(host, [["lvcreate", "-y", "-l", "95%FREE", "-n", name, vg]]);
+}
+
 /**
  * Spares a container the wait for ext4's multi-mount protection, on a "disk" that has never been mounted. Returns false
  * if that fails, as it does for another file system.

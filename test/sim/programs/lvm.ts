@@ -40,7 +40,17 @@ function parse(args: readonly string[]) {
 
 const roundedUp = (bytes = "") => Math.ceil(Number.parseInt(bytes, 10) / EXTENT_BYTES) * EXTENT_BYTES;
 
+/** The volumes outside of thin pools, by their path. Only a ZFS pool can be created on one. */
+export const plainLvs = (node: SimNode) => node.find(PLAIN).map((path) => path.slice(PLAIN.length + 1));
+const PLAIN = "/etc/lvm/plain";
+
 function lvcreate({ node, args }: Call): string {
+  if (args.includes("95%FREE")) {
+    if ([...node.thinPools.keys()].some((path) => dirname(path) === args.at(-1)))
+      throw new Exit("  Calculated size of logical volume is 0 extents.", 5);
+    node.write(`${PLAIN}/${args.at(-1)}/${args.at(-2)}`, "");
+    return "";
+  }
   const { name, permission, skip, snapshot, thinpool = "", virtualsize, addtag = [], paths } = parse(args);
   const [origin = ""] = paths;
   const skipsActivation = skip === undefined ? snapshot === true : skip === "y";
@@ -61,7 +71,7 @@ function lvcreate({ node, args }: Call): string {
 
 function lvchange({ node, args }: Call): string {
   const { activate, ignoreSkip, permission, skip, addtag = [], deltag = [], paths } = parse(args);
-  for (const path of paths) {
+  for (const path of paths.filter((one) => !node.thinPools.has(one))) {
     const { lv } = lvOn(node, path);
     if (permission && lv.isReadOnly === (permission === "r"))
       throw new Exit(`  Logical volume ${path} is already ${lv.isReadOnly ? "read only" : "writable"}.`, 5);
@@ -149,7 +159,12 @@ async function runLvm({ args, exec, sleep }: Call): Promise<string> {
 }
 
 export const programs: Record<string, Program> = {
-  lvs,
+  lvs(call) {
+    const [path = ""] = call.args;
+    if (path.startsWith("-") || path === "") return lvs(call);
+    if (!plainLvs(call.node).includes(path)) throw new Exit(`  Failed to find logical volume "${path}"`, 5);
+    return `${path}\n`;
+  },
   "list-replicated-lvs.sh": (call) =>
     new RegExp(`(?:source|target) ${call.node.name}$`, "m").test(call.node.read(THIN_JOBS_FILE) ?? "")
       ? call.exec(["lvs", ...call.args])
@@ -169,7 +184,11 @@ export const programs: Record<string, Program> = {
     return "";
   },
   lvremove({ node, args }) {
-    for (const path of parse(args).paths) removeLv(node, path);
+    for (const path of parse(args).paths) {
+      if (!node.thinPools.has(path)) removeLv(node, path);
+      else if (usageOf(node, path).data > 0) throw new Exit(`  Logical volume ${path} not removed.`, 5);
+      else node.thinPools.delete(path);
+    }
     return "";
   },
   dmsetup({ node, args: [verb, device, , message] }) {

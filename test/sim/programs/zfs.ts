@@ -11,6 +11,7 @@ import {
   type Volume,
   type World,
 } from "../world.ts";
+import { plainLvs } from "./lvm.ts";
 
 /* The `zfs` command, whose datasets are the pools, their storages and the volumes. Source: docs/facts/zfs.md. */
 
@@ -312,8 +313,17 @@ const CHANGES: Readonly<Record<string, (node: SimNode, args: readonly string[]) 
 
 export const programs: Record<string, Program> = {
   zpool({ node, args }) {
-    if (args[0] !== "list") return undefined;
     const pools = parentsOn(node).filter((name) => !name.includes("/"));
+    if (args[0] === "create") {
+      const [pool = "", device = ""] = args.slice(-2);
+      if (pools.includes(pool) || !plainLvs(node).includes(device.replace("/dev/", "")))
+        throw new Exit(`cannot create '${pool}'`);
+      node.zfsPools.set(pool, { totalBytes: 750 * 2 ** 30, otherBytes: 0 });
+      return "";
+    }
+    if (args[0] !== "list") return undefined;
+    if (args.length === 2 && !args[1]?.startsWith("-") && !pools.includes(args[1] ?? ""))
+      throw new Exit(`cannot open '${args[1]}': no such pool`);
     return pools
       .map((name) => `${name}\t${(name === "rpool" && poolStates.get(node)) || "ONLINE"}\n`)
       .join("");

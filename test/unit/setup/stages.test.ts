@@ -73,6 +73,7 @@ test("with Enter for every plan, a new cluster ends with a passed test failover,
     const states = await runSetup(sim, { guide, tailnet, skip });
 
     expect(Object.entries(states).filter(([, state]) => state !== "done")).toEqual([
+      ["disks", "not needed"],
       ["qdevice", "not needed"],
       ["backups", "not needed"],
     ]);

@@ -23,6 +23,7 @@ import { isSameSite, siteOf } from "../../../model/sites/sites.ts";
 import { isClone } from "../../../model/versions/clone-config.ts";
 import { allVolumesOf, isReplicated, systemDiskOf } from "../../../pve/guests/config.ts";
 import { type GuestSetup, readConfigFiles, setupOf } from "../../../pve/guests/guest.ts";
+import { isAvailableOn } from "../../../pve/guests/storage.ts";
 import { HA_RESOURCES, requestedState } from "../../../pve/ha/resources.ts";
 import type { ClusterConfig, PveNode } from "../../../pve/nodes.ts";
 import { jobsOf, type ReplicationJob } from "../../../pve/replication/jobs.ts";
@@ -91,7 +92,7 @@ export async function surveyNode(view: ClusterView, source: PveNode, home: strin
       const isRestored = restores?.restores.some(
         (one) => one.vmid === id || (one.guest === id && !one.isTest),
       );
-      const unfit = isRestored ? "it is being restored" : whyUnfit(guest, text);
+      const unfit = isRestored ? "it is being restored" : whyUnfit(view, guest, text);
       const isQueued = queue.some((sync) => sync.guest === id && !sync.cancelled);
       return { guest, record, isQueued, plans, busy: whyBusy(guest), ...needsOf(view, guest, record, unfit) };
     });
@@ -121,13 +122,18 @@ function plansOf(
 }
 
 /** Why there is nothing to protect, at least for now. */
-function whyUnfit(guest: GuestSetup, text: string): string | undefined {
+function whyUnfit({ config, settings }: ClusterView, guest: GuestSetup, text: string): string | undefined {
   if (guest.settings.get("lock") === "create") return "it is still being created or restored";
   if (isClone(guest) || TEST_VM.test(text)) return "it exists only for a test";
   if (!systemDiskOf(guest)) return "it has no disk yet";
-  return guest.disks.length > 0 && guest.disks.every(({ isShared }) => isShared)
-    ? "its disks are on shared storage"
-    : undefined;
+  if (guest.disks.length === 0 || !guest.disks.every(({ isShared }) => isShared)) return undefined;
+  // A storage that no other site can use protects nothing there.
+  const offsite = [...config.members.keys()].filter(
+    (name) => isSameSite(settings, guest.home, name) === false,
+  );
+  const canUse = (name: string) =>
+    guest.disks.every(({ storage }) => storage && isAvailableOn(storage, name));
+  return offsite.length === 0 || offsite.some(canUse) ? "its disks are on shared storage" : undefined;
 }
 
 /** The marker in the description of a VM of `tailmox testbed` (src/testbed/vms.ts). */

@@ -1,7 +1,6 @@
 /** Which guests and disks get scheduled restore points. */
 
 import { hasIndependentSnapshots } from "../../../model/disks/names.ts";
-import { moveAdvice, moveToThinAdvice } from "../../../model/protection-plan/move-advice.ts";
 import { hasCloneTag } from "../../../model/versions/clone-config.ts";
 import { hasTag, isImage, isReplicated, isSet, systemDiskOf, volumesOf } from "../../../pve/guests/config.ts";
 import type { GuestSetup } from "../../../pve/guests/guest.ts";
@@ -133,7 +132,8 @@ function whyNoDriver(guest: GuestSetup): Unfit | undefined {
   const others = needed.filter(({ slot }) => !own.includes(slot));
   const [article, kind] = isOnThin ? ["an", "LVM-thin"] : ["a", "ZFS"];
   // Moving a disk would not help as long as there is a path.
-  const volume = others.find(({ storageId }) => storageId === undefined) ?? others[0];
+  const system = others.find(({ slot }) => slot === systemDiskOf(guest)?.slot);
+  const volume = others.find(({ storageId }) => storageId === undefined) ?? system ?? others[0];
   if (!volume) return whyNotOwn(guest);
   const { slot, volid, storageId } = volume;
   if (storageId === undefined)
@@ -146,10 +146,8 @@ function whyNoDriver(guest: GuestSetup): Unfit | undefined {
       why: `${slot} is the image ${volid}, which is attached as a disk`,
       instead: `remove ${slot}, or attach the image as a CD drive`,
     };
-  const storage = isOnThin ? guest.disks.find((one) => one.slot === own[0])?.storage?.id : undefined;
-  const move = storage ? moveToThinAdvice(guest, volume, storage) : moveAdvice(guest, [volume], "STORAGE");
   return {
-    why: `${slot} is on the storage ${storageId}, which is not the node's own ${kind}`,
-    instead: `${BACKUP}, or move that disk to ${article} ${kind} storage, which deletes the old copy. Run ${move}`,
+    why: `${slot} is on the storage ${storageId}, which is not the node's own ${volume === system ? "ZFS or LVM-thin" : kind}`,
+    instead: `${BACKUP}, or move that disk if there is room for it. To check that and get the command: tailmox replicate`,
   };
 }

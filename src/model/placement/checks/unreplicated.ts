@@ -7,7 +7,7 @@ import { jobsOf } from "../../../pve/replication/jobs.ts";
 import type { ClusterFacts } from "../../guests/cluster-facts.ts";
 import { blockingDisks } from "../../protection-plan/plan.ts";
 import type { UnreplicatedDisk } from "../../protection-plan/types.ts";
-import { describeObstacles, fixOf, whyOf } from "../../protection-plan/wording.ts";
+import { describeObstacles, fixOf, refersOn, whyOf } from "../../protection-plan/wording.ts";
 import { isSameSite } from "../../sites/sites.ts";
 import { backingOf, isAtSiteOf } from "../../storages/locate.ts";
 import type { VolumeCode } from "../assessment.ts";
@@ -61,17 +61,13 @@ export function withoutReplica(context: Context, volume: GuestVolume): Missing {
   return { code: disks[0]?.reason, why: described.why, fix, needsBackup };
 }
 
-/** A fix that only refers to another command of ours ends there. */
 function thenReplicate(
   { cluster, guest, node }: Context,
   fix: string,
   disks: readonly UnreplicatedDisk[],
 ): string {
-  const refers = disks.some(
-    ({ remedy }) => remedy.code === "convert-to-zfs" || (remedy.code === "move" && !remedy.isMeasured),
-  );
   const hasJob = replicaNodes(cluster, guest).includes(node.name);
-  return refers || hasJob ? fix : `${fix}; then tailmox replicate ${guest.id} ${node.name}`;
+  return disks.some(refersOn) || hasJob ? fix : `${fix}; then tailmox replicate ${guest.id} ${node.name}`;
 }
 
 /** The fix for a volume on a shared storage that fails together with the guest's node or site. */

@@ -350,7 +350,7 @@ test.each<[string, Case, string]>([
   [
     "scsi0: lvm:vm-1-disk-0",
     {},
-    "if zfs has room for scsi0 at both sites, on a: qm disk move 1 scsi0 zfs --delete 1",
+    "if zfs has room for scsi0 at both sites, on a: qm disk move 1 scsi0 zfs --delete 1; then tailmox replicate 1 b",
   ],
   [
     "scsi0: lvm:vm-1-disk-0",
@@ -365,7 +365,7 @@ test.each<[string, Case, string]>([
   [
     "scsi1: zfs:vm-7-disk-0",
     {},
-    "back up the data of scsi1 to a storage at another site (tailmox help backups)",
+    'set "Backup" on the disks that are left out, and back them up to a storage at another site (tailmox help backups)',
   ],
   [
     `${CT}mp0: /mnt/my films,mp=/x`,

@@ -121,7 +121,7 @@ test.each([
   [{ pve1: 9, pve2: 9 }, /^on pve1: qm disk move 100 scsi0 tank --delete 1$/],
   [{ pve1: 7, pve2: 9 }, /^scsi0 may not fit into tank on pve1, so back up/],
   [{ pve1: 9, pve2: 7 }, /^scsi0 may not fit into tank on pve2, so back up/],
-  [undefined, /^move scsi0 to tank if both sites have room for its 8.6 GB. [^:]*: tailmox replicate$/],
+  [undefined, /^move scsi0 to tank if both sites have room for it. [^:]*: tailmox replicate$/],
 ])("with the room %j, the move of a disk is advised only if it fits", (gib, fix) => {
   const plan = planOf(`scsi0: ${FILE},size=8G`, { room: gib && roomFor(gib) });
   expect(describeObstacles(plan)?.fix).toMatch(fix);
