@@ -7,6 +7,7 @@
  * would fail on it (docs/facts/proxmox.md#migration-and-replication).
  */
 
+import { unix } from "../../host/unix-text.ts";
 import { isOn, type Section, withSetting } from "../../pve/files/section-file.ts";
 import { isThinStorage } from "../../pve/files/thin-storages.ts";
 import {
@@ -33,6 +34,7 @@ import { isSameLocation } from "../../pve/guests/storage-location.ts";
 import { findClash, holdsDisksOf, replicaStorage, thinStoragesOn } from "../../pve/guests/storage-on-node.ts";
 import { type JobKind, jobsOf } from "../../pve/replication/jobs.ts";
 import { fileContentOf } from "../../pve/traits/content-types.ts";
+import { isSameOnEveryNode } from "../storages/locate.ts";
 import { isSplitByRename } from "../storages/renamed-storage.ts";
 import { kindOfStorage, type Question, remedyFor, withRoom } from "./remedies.ts";
 import type {
@@ -57,7 +59,7 @@ export function planProtection(guest: GuestSetup, given: PlanFacts, target: stri
   );
   // Proxmox freezes a container for each run, whereas a sync on LVM-thin does not while FUSE is in use.
   const mayHang = kind === "zfs" && usesFuse(guest);
-  return { guest, target, kind, disks: withRoom(question, disks), mayHang };
+  return { guest, target, kind, disks: [...withRoom(question, disks), ...rawMountsOf(guest)], mayHang };
 }
 
 export function replicatedDisks({ disks }: ProtectionPlan): ReplicatedDisk[] {
@@ -73,13 +75,15 @@ export function leftOutDisks({ disks }: ProtectionPlan): UnreplicatedDisk[] {
 
 /**
  * The disks that keep the guest from having a replica from which it can start. A system disk on shared storage is among
- * them only if there is nothing else to replicate.
+ * them only if the target cannot use that storage, or if there is nothing else to replicate.
  */
 export function blockingDisks(plan: ProtectionPlan): UnreplicatedDisk[] {
-  const isUseful = replicatedDisks(plan).length > 0;
+  const isUseful = ({ storageId }: GuestVolume) =>
+    replicatedDisks(plan).length > 0 &&
+    plan.guest.sharedStorages.some((one) => one.id === storageId && isAvailableOn(one, plan.target));
   return plan.disks.flatMap((disk) => {
     if (disk.fate === "replicated") return [];
-    const isNeeded = disk.use === "system" && !(disk.reason === "shared-storage" && isUseful);
+    const isNeeded = disk.use === "system" && !(disk.reason === "shared-storage" && isUseful(disk.volume));
     return disk.fate === "blocks" || isNeeded ? disk : [];
   });
 }
@@ -145,6 +149,22 @@ function kindOf(
     (one) => isReplicated(one) && zfsPoolOf(storageOf(storages, one.volid)),
   );
   return isOnZfs ? "zfs" : (kindOfStorage(best) ?? "thin");
+}
+
+/** The directories that `lxc.mount.entry` binds into a container. No replication looks at these lines. */
+function rawMountsOf(guest: GuestSetup): UnreplicatedDisk[] {
+  const slot = "lxc.mount.entry";
+  const sources = (guest.settings.get(slot)?.match(unix(/^\/\S*/gm)) ?? []).filter(
+    (path) => !path.startsWith("/dev/") && !isSameOnEveryNode(path),
+  );
+  return [...new Set(sources)].map((volid) => ({
+    volume: { slot, role: "mount", volid, storageId: undefined, options: new Map(), isCdrom: false },
+    use: "data",
+    fate: "left-out",
+    reason: "bind-mount",
+    remedy: { code: "back-up" },
+    needsSkip: false,
+  }));
 }
 
 /** `others` are the further settings that name the same volume, such as those of snapshots. */

@@ -80,6 +80,21 @@ export function backingOfPath(
   return { machines: [locate(cluster, host, [witness])], isOnTailnet: isOnTailnet(cluster, host) };
 }
 
+/**
+ * These paths mean the same on every node that has them. Any other, such as /dev/sdb or /dev/ttyUSB0, may be a different
+ * device there, even the node's own disk.
+ */
+const SAME_EVERYWHERE = [
+  /^\/dev\/(?:net|fuse|kvm|kmsg|null|zero|full|u?random|ppp|uinput|vhost-\w+|loop(?:-control|\d+))(?:\/|$)/,
+  // Containers share a GPU or an accelerator with their node, and a serial ID names one device.
+  /^\/dev\/(?:dri|fb\d+|kfd|nvidia[\w-]*|accel|apex_\d+|serial\/by-id)(?:\/|$)/,
+  /^\/(?:(?:usr\/)?lib\/modules|etc\/(?:localtime|timezone)|run\/udev|sys|proc)(?:\/|$)/,
+];
+
+export function isSameOnEveryNode(path: string): boolean {
+  return SAME_EVERYWHERE.some((pattern) => pattern.test(path));
+}
+
 function isOnTailnet({ observers }: ClusterFacts, host: string): boolean {
   return observers.some(({ sightings }) => sightings.some((one) => one.id === host && one.isOnTailnet));
 }

@@ -18,6 +18,8 @@ export function Guests({ view }: { view: ClusterView }) {
   if (!guests || guests.length === 0) return null;
   const verdicts = new Map(protection?.guests.map((one) => [one.guest, one]));
   const safe = [...verdicts.values()].filter(({ verdict }) => verdict === "starts" || verdict === "adjusted");
+  // A guest that starts has a fix only for data or a script that it would lack.
+  const partial = safe.filter(({ fixes }) => fixes.length > 0).length;
   const rank = ({ guest }: Guest) => {
     const verdict = verdicts.get(guest);
     return ORDER.indexOf(verdict ? levelOf(verdict) : "unknown");
@@ -58,7 +60,7 @@ export function Guests({ view }: { view: ClusterView }) {
           <strong>
             {safe.length} of {verdicts.size}
           </strong>
-          .{" "}
+          .{partial > 0 && ` Of these, ${partial} would start without a disk, a directory or a script.`}{" "}
           <span class="quiet">
             Checked <Ago time={protection.asOf} now={now} />. To check now, and to verify the backups, run{" "}
             <code>tailmox replicate</code>.

@@ -3,25 +3,15 @@
 import { isOn } from "../../../pve/files/section-file.ts";
 import { propertiesOf, type Settings, systemDiskOf } from "../../../pve/guests/config.ts";
 import { keyIs } from "../../../pve/traits/config-keys.ts";
+import { isSameOnEveryNode } from "../../storages/locate.ts";
 import type { Hardware } from "../node-facts.ts";
 import type { Check, Context } from "./context.ts";
 import { whyPathIsLost } from "./storages.ts";
 
-/**
- * These paths mean the same on every node that has them. Any other, such as /dev/sdb or /dev/ttyUSB0, may be a different
- * device there, even the node's own disk.
- */
-const SAME_EVERYWHERE = [
-  /^\/dev\/(?:net|fuse|kvm|kmsg|null|zero|full|u?random|ppp|uinput|vhost-\w+|loop(?:-control|\d+))(?:\/|$)/,
-  // Containers share a GPU or an accelerator with their node, and a serial ID names one device.
-  /^\/dev\/(?:dri|fb\d+|kfd|nvidia[\w-]*|accel|apex_\d+|serial\/by-id)(?:\/|$)/,
-  /^\/(?:(?:usr\/)?lib\/modules|etc\/(?:localtime|timezone)|run\/udev|sys|proc)(?:\/|$)/,
-];
-
 /** Why the guest cannot have this path of its own node on the other one. It is undefined if it can. */
 export function whyNotPath(context: Context, path: string, isMarkedShared = false): string | undefined {
   const { node, options } = context;
-  if (!isMarkedShared && !context.isOrigin && !SAME_EVERYWHERE.some((pattern) => pattern.test(path)))
+  if (!isMarkedShared && !context.isOrigin && !isSameOnEveryNode(path))
     return `${path} belongs to ${context.origin}`;
   const kind = context.fileKind(path);
   if (

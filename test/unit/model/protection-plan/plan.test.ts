@@ -3,7 +3,7 @@ import { replicatedGuest } from "../../../../src/model/disks/replicated-guest.ts
 import { planProtection, stepOf } from "../../../../src/model/protection-plan/plan.ts";
 import type { PlanFacts, Room } from "../../../../src/model/protection-plan/types.ts";
 import { describeObstacles, formatLeftOut } from "../../../../src/model/protection-plan/wording.ts";
-import { parseSections } from "../../../../src/pve/files/section-file.ts";
+import { parseSections, withSetting } from "../../../../src/pve/files/section-file.ts";
 import { setupOf } from "../../../../src/pve/guests/guest.ts";
 
 const STORAGES = parseSections(
@@ -76,6 +76,10 @@ test.each([
     `${ZFS_CT}mp0: /srv,mp=/srv,replicate=0\n\n[old]\nmp0: /srv,mp=/srv`,
     "mp0 left-out bind-mount back-up skip",
   ],
+  [
+    `${ZFS_CT}lxc.mount.entry: /dev/dri dev/dri none bind\nlxc.mount.entry: /mnt/nas srv none bind`,
+    "lxc.mount.entry left-out bind-mount back-up",
+  ],
   [`${THIN_CT}mp0: /dev/sdb1,mp=/srv`, "mp0 left-out passed-through back-up"],
   [`${ZFS}scsi1: /dev/disk/by-id/ata-1`, "scsi1 left-out passed-through back-up skip"],
   [`${THIN}scsi1: ${FILE}`, "scsi1 left-out unsupported-storage move"],
@@ -111,6 +115,12 @@ test.each(["scsi0: tank:vm-100-disk-0,replicate=0", "scsi0: nas:100/vm-100-disk-
     );
   },
 );
+
+test("a replica of the data disks is enough only if the target can use the shared system disk", () => {
+  const config = "scsi0: nas:100/vm-100-disk-0.raw\nscsi1: tank:vm-100-disk-0";
+  const storages = STORAGES.map((one) => (one.id === "nas" ? withSetting(one, "nodes", "pve1") : one));
+  expect([stepOf(planOf(config)), stepOf(planOf(config, { storages }))]).toEqual(["partial-replica", "none"]);
+});
 
 test("a disk is not skipped for one node if that would take it out of the replica on another", () => {
   const jobs = parseSections("local: 100-0\n\ttarget pve3\n");
