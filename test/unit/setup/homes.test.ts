@@ -1,9 +1,8 @@
 /** The homes of test/homes/ go through `setup` with nothing but Enter, are lost, and return. */
 
 import { expect, test } from "bun:test";
-import { parseGuestConfig } from "../../../src/pve/guests/config.ts";
 import { HOME_NAMES, readHome } from "../../sim/homes.ts";
-import { configOn } from "../../sim/programs/guests.ts";
+import { parsedOn } from "../../sim/programs/guest-tasks.ts";
 import { failback } from "../guests/failback/simulated.ts";
 import { afterSetup, loseHome, returnHome } from "./home-story.ts";
 
@@ -32,6 +31,10 @@ test.each(HOME_NAMES)(
       const guests = story.guests.filter(({ isOnThin, isRouter }) => isOnThin && !isRouter);
       const ids = guests.map(({ id }) => id);
       expect<unknown>(ids).toEqual(EXPECTED[name]);
+      // `setup` may have moved a disk.
+      const home = sim.node("pve1");
+      const partsAtHome = (id: string) => partsOf(parsedOn(home, id).settings);
+      const before = new Map(ids.map((id) => [id, partsAtHome(id)]));
 
       const { started, left } = await loseHome(story);
       expect(left.filter(({ guest }) => ids.includes(guest))).toEqual([]);
@@ -41,10 +44,10 @@ test.each(HOME_NAMES)(
 
       await returnHome(story);
       await sim.run("pve2", failback());
-      const home = sim.node("pve1");
       for (const { id, config, data } of guests) {
         expect([id, sim.runningOn(id)]).toEqual([id, ["pve1"]]);
-        expect(partsOf(parseGuestConfig(configOn(home, id).text).settings)).toEqual(partsOf(config.settings));
+        expect<unknown>(partsAtHome(id)).toEqual(before.get(id));
+        expect(partsAtHome(id)).toContainAllKeys(Object.keys(partsOf(config.settings)));
         const onDisks = home.running.get(id)?.flatMap((disk) => disk.data);
         expect(onDisks).toEqual(expect.arrayContaining([...data.values(), ...(written.get(id) ?? [])]));
       }
