@@ -10,11 +10,12 @@ import type { Step } from "../../host/step.ts";
 import type { ReplicaFacts } from "../../model/disks/replicas.ts";
 import type { Problem } from "../../model/problem.ts";
 import { measureBindMounts } from "../../model/protection-plan/measure.ts";
-import { leftOutDisks, replicatedDisks } from "../../model/protection-plan/plan.ts";
+import { leftOutDisks, PASSED_OVER, replicatedDisks } from "../../model/protection-plan/plan.ts";
 import type { ProtectionPlan } from "../../model/protection-plan/types.ts";
 import { formatLeftOut } from "../../model/protection-plan/wording.ts";
 import { REPLICA_CHANGED, type ReplicaRecord } from "../../model/records/replicas.ts";
 import { changeRecords, readRecords, recordOf, unlessDamaged } from "../../model/replicas/remembered.ts";
+import { isReplicated } from "../../pve/guests/config.ts";
 import type { ClusterConfig } from "../../pve/nodes.ts";
 
 /** The warnings of a plan. */
@@ -76,13 +77,26 @@ const PAUSE_MS = 3 * 3_600_000;
  * known, because a failover takes it out of the configuration for a while.
  */
 export function withLeftOut(record: ReplicaRecord, plans: readonly ProtectionPlan[]): ReplicaRecord {
+  if (plans.length === 0) return record;
   const present = idsOf(plans);
   const sent = plans.flatMap(replicatedDisks).map(({ volume }) => volume.volid);
-  const known = (record.lacks ?? []).filter(({ id }) => present.includes(id) || !sent.includes(id));
+  const known: Lacks = (record.lacks ?? knownAtFirst(plans)).filter(
+    ({ id }) => present.includes(id) || !sent.includes(id),
+  );
   const isReporting = known.some(({ foundMs }) => isWithin(foundMs, REPORTED_MS + PAUSE_MS));
   const added = isReporting ? [] : present.filter((id) => !known.some((one) => one.id === id));
   const lacks = [...known, ...added.map((id) => ({ id, foundMs: clock.now() }))];
-  return { ...record, lacks: lacks.length > 0 ? lacks : undefined };
+  return { ...record, lacks };
+}
+
+type Lacks = NonNullable<ReplicaRecord["lacks"]>;
+
+/** A job that is seen for the first time may be the owner's own, or years old. What any job passes over is no change then. */
+function knownAtFirst(plans: readonly ProtectionPlan[]): Lacks {
+  const disks = plans
+    .flatMap(leftOutDisks)
+    .filter(({ volume, reason }) => !isReplicated(volume) || PASSED_OVER.includes(reason));
+  return [...new Set(disks.map(({ volume }) => volume.volid))].map((id) => ({ id }));
 }
 
 function isWithin(sinceMs: number | undefined, spanMs: number): boolean {
@@ -103,7 +117,7 @@ export function leftOutProblems({ lacks = [] }: ReplicaRecord, plans: readonly P
           members: [guest.home],
           guest: guest.id,
           what: `the replica of ${guest.title} on ${target} lacks ${formatLeftOut(plan, disks)}`,
-          why: `Its other disks are replicated. If ${guest.home} is lost, so is that data, unless it has a backup at another site. This is reported only once.`,
+          why: `Its other disks are replicated. What is left out needs a backup at another site. This is reported only once.`,
           fix: `to see how to protect it: tailmox replicate. To accept it, do nothing, or confirm: tailmox replicate ${guest.id} ${target}`,
         },
       ];

@@ -200,7 +200,7 @@ function planDisk(question: Question, volume: GuestVolume, others: readonly Gues
 }
 
 /** Proxmox's job ignores these volumes by itself. */
-const PASSED_OVER: readonly Reason[] = ["shared-storage", "image", "other-owner"];
+export const PASSED_OVER: readonly Reason[] = ["shared-storage", "image", "other-owner"];
 
 /** Leaving such a disk out would delete its replica because of a setting that one command corrects. */
 const QUICK_TO_FIX: readonly Reason[] = ["disabled-storage", "renamed-storage"];

@@ -51,7 +51,7 @@ const recordJson = z.object({
   hasLeft: z.boolean().optional(),
   /**
    * The volumes that the owner knows its replicas to lack. One with `foundMs` was in no plan, and has been reported since
-   * that time.
+   * that time. It is absent until the guest's first job has been seen.
    */
   lacks: z.array(z.object({ id: z.string(), foundMs: z.number().optional() })).optional(),
   /** What a queued automatic sync will take on its target, so that other nodes do not plan with the same space. */

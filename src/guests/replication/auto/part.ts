@@ -34,7 +34,7 @@ import {
   REPLICATE_THIN,
   REPLICATE_WINDOW,
 } from "../../../model/settings/keys.ts";
-import { leftOutProblems } from "../left-out.ts";
+import { leftOutProblems, withLeftOut } from "../left-out.ts";
 import { type PlannedSync, targetNeeds } from "../plan.ts";
 import { areSyncsWaiting, enqueue, readQueue, SERVICE } from "../queue.ts";
 import { placeReplicas } from "./place.ts";
@@ -134,7 +134,9 @@ function queueStep(
       bytes: bytes + (facts.onTarget.get(dataset)?.used ?? 0),
     }));
     const record = guests.find(({ guest }) => guest.id === sync.guest)?.record;
-    return record ? { record, claim: { target: sync.target, volumes } } : [];
+    // No plan has shown the owner what this replica lacks, unless the record says so.
+    const { lacks } = record ? withLeftOut({ ...record, lacks: record.lacks ?? [] }, [facts.guest.plan]) : {};
+    return record ? { record, lacks, claim: { target: sync.target, volumes } } : [];
   });
   const isRival = ({ guest, claim }: ReplicaRecord) =>
     claim && byTarget.has(claim.target) && !Bun.deepEquals(claim, seen.get(guest)?.claim);
@@ -145,7 +147,7 @@ function queueStep(
       await changeRecords(host, (stored) => {
         isClaimed =
           ![...stored.values()].some(isRival) && claims.every(({ record }) => isStored(record, stored));
-        return isClaimed ? claims.map(({ record, claim }) => ({ ...record, claim })) : [];
+        return isClaimed ? claims.map(({ record, ...added }) => ({ ...record, ...added })) : [];
       });
       if (!isClaimed || !(await areSyncsWaiting(cluster)))
         return "another initial sync came first, so the targets are chosen again";

@@ -2,6 +2,7 @@
 
 import { describe, expect, test } from "bun:test";
 import { initialSyncs } from "../../../../src/model/records/initial-syncs.ts";
+import { REPLICA_CHANGED } from "../../../../src/model/records/replicas.ts";
 import { slowStorages } from "../../../sim/programs/guest-tasks.ts";
 import { startUnit, stopUnit } from "../../../sim/programs/systemd.ts";
 import { slowLinks } from "../../../sim/programs/zfs-streams.ts";
@@ -44,7 +45,9 @@ async function finish(sim: Simulator): Promise<void> {
   expect(stalled(sim)).toEqual([]);
   slowLinks.delete(sim);
   await untilSynced(sim);
-  expect((await settle(sim)).filter(({ level }) => level !== "advice")).toEqual([]);
+  // The owner is rightly told when a disk has moved out of the replica.
+  const problems = (await settle(sim)).filter(({ id }) => id !== REPLICA_CHANGED);
+  expect(problems.filter(({ level }) => level !== "advice")).toEqual([]);
   for (const { snapshots, token } of sim.nodes.flatMap(({ volumes }) => [...volumes.values()]))
     expect([
       token,

@@ -71,6 +71,27 @@ test.each(["thin", "zfs"] as const)(
     }),
 );
 
+test.each(["thin", "zfs"] as const)(
+  "on %s, a new guest's bind mount is reported, because no plan has listed it",
+  (kind) =>
+    simulate(pairOn(kind), async (sim) => {
+      await sim.run("pve1", auto());
+      await sim.addGuest("100", { kind: "ct" });
+      addMount(sim, 5);
+      expect(await settle(sim)).toMatchObject([{ id: REPLICA_CHANGED }]);
+    }),
+);
+
+test("a disk that an existing job has always skipped is no change, but one that is skipped later is", () =>
+  simulate(pairOn("zfs"), async (sim) => {
+    await sim.addGuest("100", { kind: "ct", replicas: ["pve2"], config: "mp5: /srv,mp=/srv,replicate=0\n" });
+    expect(await tick(sim)).toEqual([]);
+    editGuest(sim, "100", (text) => `${text}mp6: /mnt,mp=/mnt,replicate=0\n`);
+    expect(await tick(sim)).toMatchObject([
+      { id: REPLICA_CHANGED, what: expect.stringContaining("lacks mp6 ") },
+    ]);
+  }));
+
 test("the end of that finding is never reported as resolved", () => {
   expect(canSeeEnd({ name: "home", members: [] }, REPLICA_CHANGED, ["pve1"])).toBe(false);
 });

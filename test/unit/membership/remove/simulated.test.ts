@@ -62,7 +62,7 @@ test("a guest that has lost only a bind mount is kept, and the plan says what st
     await sim.run("pve1", remove("pve3"));
     expect(sim.node("pve1").db.guests.get("300")?.node).toBe("pve2");
     expect(sim.output.join()).toContain(
-      "container 300 needs changes before you start it on pve2: /srv belongs to pve3.",
+      "container 300 needs changes before you start it on pve2: mp0 is a bind mount of /srv.",
     );
   }));
 
