@@ -19,21 +19,22 @@ const printed = (error: UserError) => errorLines(error).join(" ").replace(/ +/g,
 const messagesOf = (error: UserError) => problemsOf(error).map(({ message }) => message);
 const WHOLE_DISKS = "scsi1: /dev/disk/by-id/ata-A1,size=8T\nscsi2: /dev/disk/by-id/ata-A2,size=8T\n";
 
-test("a NAS with whole disks is replicated once the advice of one refusal has been followed", () =>
+test("a NAS with whole disks is replicated without them, and without a refusal", () =>
   simulate({}, async (sim) => {
     await sim.addGuest("100", { config: WHOLE_DISKS });
-    const text = printed(await refusalOf(sim.run("pve3", replicate())));
-    for (const [, option, slot] of text.matchAll(/\((replicate=0)\) in the options of (\w+)/g))
-      editConfig(sim, (config) => config.replace(new RegExp(`^${slot}:.*`, "m"), `$&,${option}`));
     await sim.run("pve3", replicate());
     await untilSynced(sim);
+    expect(sim.output.join("\n")).toMatch(/will lack scsi1 .* and scsi2 /);
     expect(jobsText(sim)).toContain("100-0");
   }));
 
 test("replicate names the disks of every guest, whether it refuses or skips them", () =>
   simulate({}, async (sim) => {
     const guests = ["100", "101"];
-    for (const id of guests) await sim.addGuest(id, { config: WHOLE_DISKS });
+    // Proxmox's job cannot skip an unused disk.
+    const unused = (id: string) =>
+      [0, 1].map((n) => `unused${n}: local:${id}/vm-${id}-disk-${n}.raw\n`).join("");
+    for (const id of guests) await sim.addGuest(id, { config: unused(id) });
     const messages = messagesOf(await refusalOf(sim.run("pve3", replicate({ guests }))));
     expect(messages).toHaveLength(4);
     await sim.run("pve3", replicate({ guests: "all" }));

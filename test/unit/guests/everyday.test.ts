@@ -104,8 +104,12 @@ function withTailmox({ isSyncing, begin }: Situation, plays: readonly Play[]) {
 
 /** On the target of an initial sync, the partial replica has the disk's name, so a migration takes the next one. */
 function withoutPartialReplica(lines: readonly string[]): string[] {
+  // It has data if its first stream has ended before the migration.
+  const isRenumbered = lines.some((line) => line.includes("-disk-1 contains "));
   return lines.flatMap((line) =>
-    line.endsWith("-disk-0 contains ") ? [] : line.replace("-disk-1", "-disk-0"),
+    line.endsWith("-disk-0 contains ") || (isRenumbered && line.includes("-disk-0 contains "))
+      ? []
+      : line.replace("-disk-1", "-disk-0"),
   );
 }
 
