@@ -103,7 +103,7 @@ test("VLAN trunks are an obstacle, for which --map-bridge is offered only where 
   };
   expect(assess(config, enabled()).obstacles).toEqual([{ ...expected, override: "changeHardware" }]);
   expect(assess(config, { ...enabled(), purpose: "migration", staysOff: true }).obstacles).toEqual([
-    expected,
+    { ...expected, needsHome: true },
   ]);
   expect(outcome(assess(config, { ...enabled(), changeHardware: true }))).toBe("starts without net0");
   const lans = [lan(1, { a: "vmbr0" }), lan(2, { b: "vmbr7" })];

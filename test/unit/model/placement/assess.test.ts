@@ -350,7 +350,7 @@ test.each<[string, Case, string]>([
   [
     "scsi0: lvm:vm-1-disk-0",
     {},
-    "if zfs has room for scsi0 at both sites, on a: qm disk move 1 scsi0 zfs --delete 1; then tailmox replicate 1 b",
+    "if zfs has room for scsi0 at both sites, on a: qm disk move 1 scsi0 zfs --delete 1",
   ],
   [
     "scsi0: lvm:vm-1-disk-0",
