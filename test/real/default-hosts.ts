@@ -53,10 +53,14 @@ data=$(disk virtio1)
 qm start 100
 until dd if=$data bs=1M skip=24 count=1 iflag=direct | grep -qa 1; do sleep 3; done`;
 
-/** Guest 100 is a container on the first host, and a VM on the second. The lab keeps running until it is closed. */
+/**
+ * `guests` has a script for each host. By default, guest 100 is a container on the first host, and a VM on the second.
+ * The lab keeps running until it is closed.
+ */
 export async function prepareDefaultHosts(
   name: string,
   roots: readonly string[] = [],
+  guests: Readonly<Record<(typeof HOSTS)[number], string>> = { first: CONTAINER, second: VM },
 ): Promise<DefaultHosts> {
   const common = { hostname: "pve", release: "pve9", tailscale: true, lvm: true };
   const written = {
@@ -79,7 +83,7 @@ export async function prepareDefaultHosts(
   const lab = fixtureOf(await labUp(name, scenario));
   try {
     const key = await createAuthKey(lab.plan, { tags: [] });
-    const prepare = async (host: string) => {
+    const prepare = async (host: (typeof HOSTS)[number]) => {
       await until(lab, host, "pvesh get /version && pvesm status | grep 'local-lvm.* active'");
       await writeHostFile(lab.plan, lab.host(host), "/root/user.key", key, 0o600);
       await lab.sh(
@@ -87,7 +91,7 @@ export async function prepareDefaultHosts(
         `tailscale up --login-server ${loginServer(lab.plan)} --auth-key file:/root/user.key`,
       );
       await lab.sh(host, `rm /root/user.key ${PROGRAM}`);
-      await lab.sh(host, `set -e; ${host === "first" ? CONTAINER : VM}`, 900_000);
+      await lab.sh(host, `set -e; ${guests[host]}`, 900_000);
     };
     await Promise.all(HOSTS.map(prepare));
     await lab.sh("hooks", WEBHOOK_SERVER);

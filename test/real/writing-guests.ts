@@ -10,7 +10,7 @@ import { copyModules, scriptFile } from "./linux-guests.ts";
 export const [VM, CONTAINER] = [100, 101];
 
 /** On both disks of the VM, each number has a sector of its own from here on, behind the boot files. */
-const COUNT_MIB = 24;
+export const COUNT_MIB = 24;
 
 export async function startWritingGuests(lab: Fixture, host: string, storage: string): Promise<void> {
   await lab.sh(
@@ -68,7 +68,7 @@ export async function expectCounting(lab: Fixture, host: string): Promise<void> 
   }
 }
 
-const HELPERS = `disk() { sed -n "/^$2:/ { s|.*:\\(vm-[^,]*\\).*|/dev/pve/\\1|p; q }" /etc/pve/qemu-server/$1.conf; }
+export const HELPERS = `disk() { sed -n "/^$2:/ { s|.*:\\(vm-[^,]*\\).*|/dev/pve/\\1|p; q }" /etc/pve/qemu-server/$1.conf; }
 root() { echo /proc/$(lxc-info -Hp $1)/root; }`;
 
 export function busyBoxIn(directory: string): string {
@@ -91,6 +91,8 @@ const VM_COUNT = `last() { dd if=$1 bs=1M skip=${COUNT_MIB} count=4 | tr -d '\\0
 put() { echo $2 | dd of=$1 seek=$((${COUNT_MIB} * 2048 + n)) conv=sync,fsync status=none; }
 ${countOn("/dev/vda", "/dev/vdb")}`;
 
+const KERNEL_OPTIONS = "quiet no_timer_check mitigations=off cryptomgr.notests";
+
 /** A script that writes a boot disk to /tmp/image. The VM runs `init`, and also has the files in /tmp/initrd. */
 export function vmImage(init: string): string {
   return `${busyBoxIn("/tmp/initrd")}
@@ -99,11 +101,17 @@ ${copyModules("virtio_blk")}
 find . | busybox cpio -o -H newc >/tmp/initrd.img
 mformat -C -i /tmp/image -t ${COUNT_MIB} -h 64 -s 32
 mcopy -i /tmp/image /boot/vmlinuz-*-cloud-* ::linux; mcopy -i /tmp/image /tmp/initrd.img ::
-echo 'default linux initrd=initrd.img quiet no_timer_check mitigations=off cryptomgr.notests' | mcopy -i /tmp/image - ::syslinux.cfg
+echo 'default linux initrd=initrd.img ${KERNEL_OPTIONS}' | mcopy -i /tmp/image - ::syslinux.cfg
 syslinux /tmp/image`;
 }
 
 export const VM_IMAGE = vmImage(VM_COUNT);
+
+/** Like VM_IMAGE, but OVMF can boot it too. The root needs systemd-boot-efi. */
+export const UEFI_IMAGE = `${VM_IMAGE}
+mmd -i /tmp/image ::EFI ::EFI/BOOT ::loader ::loader/entries
+mcopy -i /tmp/image /usr/lib/systemd/boot/efi/systemd-bootx64.efi ::EFI/BOOT/BOOTX64.EFI
+printf '%s\\n' 'linux /linux' 'initrd /initrd.img' 'options ${KERNEL_OPTIONS}' | mcopy -i /tmp/image - ::loader/entries/linux.conf`;
 
 /** It never syncs, so its numbers reach a snapshot only if the file system is frozen for it. */
 const CONTAINER_INIT = `trap exit PWR 37

@@ -1,0 +1,45 @@
+import { expect } from "bun:test";
+import { entering } from "../../lab/machines/exec.ts";
+import { loginServer } from "../../lab/tailnet/login-server.ts";
+import { readPolicy } from "../../lab/tailnet/policy.ts";
+import { saveShownPolicy } from "../manual/tailnet.ts";
+import { runOnTerminal } from "../manual/terminal.ts";
+import { type DefaultHosts, HOSTS, tagHost } from "./default-hosts.ts";
+
+const [CTRL_C, CTRL_D, ENTER] = ["\x03", "\x04", "\r"];
+
+/** Runs install.sh and `tailmox setup` on both hosts. Returns the second host's screen, and all questions. */
+export async function setUpWithEnter({ lab, install, webhook }: DefaultHosts) {
+  const asked: string[] = [];
+
+  /** It takes every default. Any other question is cancelled, which makes the command fail. */
+  async function answer(host: string, question: string, screen: readonly string[]): Promise<string> {
+    asked.push(question);
+    if (question.startsWith("Paste the policy")) return `${await readPolicy(lab.plan)}${CTRL_D}`;
+    if (question.includes("Have you saved it?")) await saveShownPolicy(lab, screen);
+    if (
+      screen.findLast((line) => line.startsWith("Plan for"))?.endsWith(": Tailscale") &&
+      question.includes("Continue?")
+    )
+      await tagHost(lab, host);
+    if (/● Yes \/|● Show me what to paste|Which stages|Which of these changes/.test(question)) return ENTER;
+    if (question.includes("Webhook URL")) return webhook + ENTER;
+    return question.includes("Root password") ? lab.host("first").password + ENTER : CTRL_C;
+  }
+
+  async function type(host: string, command: string): Promise<string> {
+    const enter = await entering(lab.plan, lab.host(host));
+    const { status, screen } = await runOnTerminal(enter, command, (...shown) => answer(host, ...shown));
+    console.log(screen.join("\n"));
+    expect(status).toBe(0);
+    return screen.join("\n");
+  }
+
+  for (const host of HOSTS) expect(await lab.sh(host, install)).toContain("Next: tailmox setup");
+  const server = `--login-server ${loginServer(lab.plan)}`;
+  const first = await type("first", `tailmox setup ${server}`);
+  const [next = ""] = /tailmox setup --join .*$/.exec(first) ?? [];
+  expect(next).toContain(server);
+  // The VM is emulated.
+  return { second: await type("second", `${next} --boot-timeout 10m`), asked };
+}
