@@ -29,6 +29,7 @@ import type { Absent } from "../../model/sites/layout.ts";
 import type { Sites } from "../../model/sites/sites.ts";
 import { withNewServers } from "../../model/storages/observe.ts";
 import { readBackups } from "../../model/versions/backups.ts";
+import { isClone } from "../../model/versions/clone-config.ts";
 import { isReplicated, volumesOf } from "../../pve/guests/config.ts";
 import { type GuestSetup, readSetups } from "../../pve/guests/guest.ts";
 import { isShared } from "../../pve/guests/storage.ts";
@@ -127,6 +128,7 @@ export async function readReplicaList(cluster: Cluster): Promise<ReplicaList> {
   );
   // A guest that was deleted keeps its row for as long as it is queued.
   const homes = new Map([...queued.map(({ node, sync }) => [sync.guest, node] as const), ...config.homes]);
+  for (const { id } of guests.filter(isClone)) homes.delete(id);
   const rows = [...homes].map(([id, node]): GuestRow => {
     const guest = guests.find((one) => one.id === id);
     const own = copies.filter((one) => one.guest === id && one.node === node);

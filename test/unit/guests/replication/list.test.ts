@@ -76,6 +76,13 @@ test.each([2, 3])("with the guest's node down, one of %i nodes lists its name, a
   }),
 );
 
+test("the clone of a running test failover is not listed as a guest", () =>
+  simulate({}, async (sim) => {
+    await sim.addGuest("100", { replicas });
+    await sim.addGuest("999999000", { on: "pve2", disks: [], config: "tags: tailmox-rehearsal\n" });
+    expect(await list(sim)).not.toContain("999999000");
+  }));
+
 test("a replica on a node that is down has its last known age, and no promise", () =>
   simulate({}, async (sim) => {
     await sim.addGuest("100", { replicas });
