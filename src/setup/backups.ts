@@ -18,8 +18,13 @@ export const backupsStage: Stage = {
   title: "Protection by backups",
   async inspect(facts) {
     const needingBackup = await withoutReplica(facts);
-    if (needingBackup.length === 0)
-      return { state: "not needed", detail: "no guest depends on one for a failover" };
+    if (needingBackup.length === 0) {
+      const isPartial = (await facts.guests()).some(
+        ({ protection }) => protection.replica?.step === "partial-replica",
+      );
+      const rest = isPartial ? ", but back up what the replicas leave out" : "";
+      return { state: "not needed", detail: `no guest depends on one for a failover${rest}` };
+    }
     const lacking = needingBackup.filter(isUnprotected);
     return lacking.length === 0
       ? { state: "done", detail: `a failover restores ${formatGuests(idsOf(needingBackup))}` }

@@ -86,11 +86,13 @@ function describe(from: Side, to: Side, whyNoThin: string | undefined): string[]
         .filter((plan) => leftOutDisks(plan).length > 0)
         .map(
           (plan) =>
-            `!! The replica of ${guestTitle(vmidOf(plan), plan.guest)} of ${node} will lack ${formatLeftOut(plan)}.`,
+            `!! The replica of ${guestTitle(vmidOf(plan), plan.guest)} of ${node} will lack ${formatLeftOut(plan)}.${moveOf(plan, "unmeasured") ? MAY_MOVE : ""}`,
         ),
     ];
   });
 }
+
+const MAY_MOVE = " After the join, setup checks whether it can move the disk of its firmware.";
 
 function hasOffer(plan: ProtectionPlan): boolean {
   return (

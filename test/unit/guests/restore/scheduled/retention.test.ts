@@ -112,16 +112,16 @@ test.each([
   ],
   ["pct", "rootfs: thick:vm-100-disk-0\nmp0: /tank,mp=/data", "rootfs is on the storage thick"],
   ["pct", "rootfs: lvm:vm-100-disk-0\nmp0: /tank,mp=/data", undefined],
-  ["qm", "scsi0: lvm:vm-100-disk-0\nscsi1: zfs:vm-100-disk-1,replicate=0", "qm disk move 100 scsi1 lvm"],
+  ["qm", "scsi0: lvm:vm-100-disk-0\nscsi1: zfs:vm-100-disk-1,replicate=0", undefined],
   ["pct", "rootfs: zfs:subvol-100-disk-0\nmp0: /nfs,mp=/data,shared=1", undefined],
   ["qm", "scsi0: zfs:vm-101-disk-0", "belongs to another guest"],
   ["pct", "rootfs: zfs:subvol-100-disk-0\nmp0: /dev/sdb1,mp=/data", "mp0 is the passed-through disk"],
   ["qm", "scsi0: zfs:vm-100-disk-0\nscsi1: /dev/sdb,backup=0", "scsi1 is the passed-through disk /dev/sdb"],
-  ["qm", "scsi0: zfs:vm-100-disk-0\nefidisk0: lvm:vm-100-disk-1", "qm disk move 100 efidisk0 STORAGE"],
+  ["qm", "scsi0: zfs:vm-100-disk-0\nefidisk0: lvm:vm-100-disk-1", "efidisk0 is on the storage lvm"],
   [
     "qm",
     "scsi0: thick:vm-100-disk-0\n[old]\nscsi0: thick:vm-100-disk-0",
-    "STORAGE && qm delsnapshot 100 old",
+    "get the command: tailmox replicate",
   ],
 ] as const)("whether a guest of %s with %j can have points", (tool, text, words) => {
   const storages = parseSections(
