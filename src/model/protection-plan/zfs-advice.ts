@@ -114,8 +114,8 @@ function renamePool(
     `zpool import ${quote(from)} ${quote(to)}`,
     ...(isMountedByName ? [`zfs set mountpoint=${quote(`/${from}`)} ${quote(to)}`] : []),
   ];
-  const anew = own.flatMap((one) => [`pvesm remove ${one.id}`, add(one)]);
-  return `rename the pool ${from} to ${to}, which keeps its data, but deletes the permissions that are set on its storages. If the export fails, enable them again with --disable 0. With the guests on it stopped, on ${node}: ${[...commands, ...anew].join(" && ")}`;
+  const recreate = own.flatMap((one) => [`pvesm remove ${one.id}`, add(one)]);
+  return `rename the pool ${from} to ${to}, which keeps its data, but deletes the permissions that are set on its storages. If the export fails, enable them again with --disable 0. With the guests on it stopped, on ${node}: ${[...commands, ...recreate].join(" && ")}`;
 }
 
 function inPool(dataset: string, pool: string): string {
