@@ -1,6 +1,7 @@
 /** Saves the files and the thin pools of a simulated cluster, and puts them under the code of another release. */
 
 import { ownProgram } from "../../src/host/run.ts";
+import { shareEqualBlocks } from "../sim/blocks.ts";
 import type { Simulator } from "../sim/simulator.ts";
 import { createLv, lvOn, lvsOn } from "../sim/thin-pools.ts";
 import type { SimNode } from "../sim/world.ts";
@@ -77,6 +78,7 @@ export async function loadMoment(sim: Simulator, { atMs, serial, shared, nodes }
     for (const { path, origin, ...state } of lvs) createLv(node, path, state);
     for (const { path, origin } of lvs)
       if (origin) Object.assign(lvOn(node, path).lv, { origin: lvOn(node, origin) });
+    shareEqualBlocks(lvs.map(({ path }) => lvOn(node, path)));
     node.sync();
   }
   for (const node of sim.nodes) node.crash();

@@ -1,7 +1,7 @@
 import { dirname } from "node:path/posix";
 import { DATABASE } from "../../src/host/pve-database.ts";
 import { Database, guestList, isInPve, MASTER_CONF } from "./database.ts";
-import type { Space, ThinPool, Volume } from "./volumes.ts";
+import type { PoolRecord, Space, ThinPool, Volume } from "./volumes.ts";
 import type { World } from "./world.ts";
 
 /** A program's failure: its exit status and what it prints on stderr. */
@@ -129,6 +129,9 @@ export class SimNode {
   readonly zfsPools = new Map<string, Space>();
   /** By "GROUP/POOL". */
   readonly thinPools = new Map<string, ThinPool>();
+  private readonly poolRecords = new Map<string, PoolRecord>();
+  /** What it has sent from its ZFS pools. */
+  zfsSentBytes = 0;
   /** The guests that run here, with the disks that they have open. */
   readonly running = new Map<string, readonly Volume[]>();
   /** The ports that each guest got when it last started here. */
@@ -197,6 +200,18 @@ export class SimNode {
 
   private get canStartCorosync(): boolean {
     return this.files.has(LOCAL_CONF) && this.files.has(AUTHKEY) && !this.files.has(COROSYNC_MASK);
+  }
+
+  /** By the name of a ZFS pool, or by "GROUP/POOL". It outlasts a reboot. */
+  recordOf(pool: string): PoolRecord {
+    const record = this.poolRecords.get(pool) ?? { peak: 0, failedWrites: 0 };
+    this.poolRecords.set(pool, record);
+    return record;
+  }
+
+  notePeak(pool: string, share: number): void {
+    const record = this.recordOf(pool);
+    record.peak = Math.max(record.peak, Math.min(1, share));
   }
 
   remember<T>(create: () => T): T {

@@ -1,4 +1,5 @@
-import { bytesIn, Exit, type SimNode, type Volume, WRITE_BYTES } from "./world.ts";
+import { bytesOnlyIn, totalBytes } from "./blocks.ts";
+import { Exit, type SimNode, type Volume, WRITE_BYTES } from "./world.ts";
 
 /* The space in each node's pool. Source: docs/facts/zfs.md#full-pools. */
 
@@ -40,19 +41,50 @@ export function assertSpace(node: SimNode, action: string, bytes = 0): void {
   if (freeBytesOn(node) <= bytes) throw new Exit(`cannot ${action}: out of space`);
 }
 
-/** A snapshot takes the data that was written into a reservation out of it. */
-export function writtenIntoReservation(volume: Volume): number {
-  const before = (volume.snapshots.at(-1) ?? volume.origin)?.data.length ?? 0;
-  return Math.min(reservations.get(volume) ?? 0, (volume.data.length - before) * WRITE_BYTES);
+/** The share of a ZFS pool that is in use. */
+export function zfsFillOf(node: SimNode, pool = "rpool"): number {
+  const { used, available } = zfsSpaceOf(node, pool);
+  return used / (used + available);
 }
 
-function usedByVolumes({ volumes, zfsPools }: SimNode, pool = "rpool"): number {
-  const poolOf = ([first = ""]: readonly string[]) => (zfsPools.has(first) ? first : "rpool");
-  let bytes = 0;
-  for (const [name, volume] of volumes) {
-    if (volume.lv || poolOf(name.split("/")) !== poolOf([pool])) continue;
-    bytes += bytesIn(volume.data) - bytesIn(volume.origin?.data ?? []);
-    bytes += (reservations.get(volume) ?? 0) - writtenIntoReservation(volume);
-  }
-  return bytes;
+/** A pool is fullest just before something is freed. */
+export function noteZfsPeaks(node: SimNode): void {
+  for (const pool of node.zfsPools.keys()) node.notePeak(pool, zfsFillOf(node, pool));
+}
+
+/** ZFS does not look ahead, so a stream that is too large fills the pool before it fails. */
+export function assertStreamFits(node: SimNode, action: string, bytes: number): void {
+  if (freeBytesOn(node) <= bytes) node.notePeak("rpool", 1);
+  assertSpace(node, action, bytes);
+}
+
+/** A snapshot takes the data that was written into a reservation out of it. */
+export function writtenIntoReservation(volume: Volume): number {
+  const reserved = reservations.get(volume);
+  return reserved ? Math.min(reserved, bytesOnlyIn([volume], [volume.snapshots.at(-1) ?? volume.origin])) : 0;
+}
+
+export const unusedReservation = (volume: Volume) =>
+  (reservations.get(volume) ?? 0) - writtenIntoReservation(volume);
+
+export const partialBytesOf = ({ token, partialBytes = 0 }: Volume) =>
+  token === undefined ? 0 : partialBytes;
+
+export function zfsPoolOf({ zfsPools }: SimNode, dataset: string): string {
+  const [first = ""] = dataset.split("/", 1);
+  return zfsPools.has(first) ? first : "rpool";
+}
+
+export function usedByVolumes(node: SimNode, dataset = "rpool"): number {
+  const pool = zfsPoolOf(node, dataset);
+  const volumes = [...node.volumes].flatMap(([name, one]) =>
+    !one.lv && zfsPoolOf(node, name) === pool ? one : [],
+  );
+  return volumes.reduce(
+    (sum, one) => sum + unusedReservation(one) + partialBytesOf(one),
+    totalBytes(
+      node.recordOf(pool),
+      volumes.flatMap((one) => [one, ...one.snapshots]),
+    ),
+  );
 }

@@ -1,21 +1,14 @@
 import { basename, dirname } from "node:path/posix";
 import { parseSections, putSections, setting } from "../../src/pve/files/section-file.ts";
+import { bytesOnlyIn, shareBlocks, totalBytes } from "./blocks.ts";
 import { isEnabledOn, STORAGES, sectionOf } from "./storage-config.ts";
-import {
-  bytesIn,
-  Exit,
-  type LvState,
-  type SimNode,
-  type ThinPool,
-  type Volume,
-  type World,
-} from "./world.ts";
+import { Exit, type LvState, type SimNode, type ThinPool, type Volume, type World } from "./world.ts";
 
 /* Thin pools and their volumes, which are in `SimNode.volumes` as "GROUP/NAME". Source: docs/facts/lvm-thin.md. */
 
 /** The installer's volume group. */
 export const GROUP = "pve";
-const DEFAULT_POOL = `${GROUP}/data`;
+export const DEFAULT_POOL = `${GROUP}/data`;
 export const DISK_BYTES = 2 ** 30;
 /** What each volume takes of its pool's metadata. */
 const METADATA_BYTES = 8_192;
@@ -139,7 +132,7 @@ export function snapshotLv(node: SimNode, from: string, to: string, state: Parti
   const origin = lvOn(node, from);
   const { data, size, lv } = origin;
   const usual = { pool: lv.pool, origin, isActive: false, skipsActivation: true };
-  const snapshot = createLv(node, to, { data, size, ...usual, ...state });
+  const snapshot = shareBlocks(createLv(node, to, { data, size, ...usual, ...state }), origin);
   node.world.onThinSnapshot?.(node, from, to);
   return snapshot;
 }
@@ -155,6 +148,8 @@ export function assertClosed(node: SimNode, path: string): void {
 
 export function removeLv(node: SimNode, path: string): void {
   assertClosed(node, path);
+  const { pool } = lvOn(node, path).lv;
+  if (node.thinPools.has(pool)) node.notePeak(pool, usageOf(node, pool).data);
   node.volumes.delete(path);
 }
 
@@ -165,14 +160,30 @@ export function renameLv(node: SimNode, from: string, to: string): void {
   node.volumes.set(to, volume).delete(from);
 }
 
-/** The shares of a pool that are in use, from 0 to 1. Volumes share the writes that they have in common. */
+const lvsIn = (node: SimNode, pool: string) =>
+  [...node.volumes.values()].filter(({ lv }) => lv?.pool === pool);
+
+/** The space that deleting these volumes would free. */
+export function bytesOnlyInLvs(node: SimNode, paths: readonly string[]): number {
+  const some: readonly Volume[] = paths.map((path) => lvOn(node, path));
+  return bytesOnlyIn(
+    some,
+    [...node.volumes.values()].filter((one) => one.lv && !some.includes(one)),
+  );
+}
+
+/** It exceeds the pool's size if something was put there without asking for space. */
+export function usedBytesIn(node: SimNode, path = DEFAULT_POOL): number {
+  const pool = thinPoolOn(node, path);
+  return pool.otherData + totalBytes(pool, lvsIn(node, path));
+}
+
+/** The shares of a pool that are in use, from 0 to 1. */
 export function usageOf(node: SimNode, path = DEFAULT_POOL) {
-  const { dataBytes, metadataBytes, otherData, otherMetadata } = thinPoolOn(node, path);
-  const volumes = [...node.volumes.values()].filter(({ lv }) => lv?.pool === path);
-  const writes = new Set(volumes.flatMap(({ data }) => data));
-  const exclusive = volumes.reduce((sum, { lv }) => sum + (lv?.exclusiveBytes ?? 0), 0);
+  const { dataBytes, metadataBytes, otherMetadata } = thinPoolOn(node, path);
+  const volumes = lvsIn(node, path);
   return {
-    data: Math.min(1, (otherData + exclusive + bytesIn(writes)) / dataBytes),
+    data: Math.min(1, usedBytesIn(node, path) / dataBytes),
     metadata: Math.min(1, (otherMetadata + volumes.length * METADATA_BYTES) / metadataBytes),
   };
 }

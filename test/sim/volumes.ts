@@ -9,11 +9,26 @@ export const WRITE_BYTES = 65_536;
 export const largeWrite = (name: string, bytes: number) =>
   `${name}: ${Math.ceil(bytes / WRITE_BYTES) * WRITE_BYTES} bytes`;
 
+/** A block that was discarded, or has never been written. */
+export const HOLE = "";
+
+export function bytesOfWrite(write: string): number {
+  if (!write.endsWith(" bytes")) return write === HOLE ? 0 : WRITE_BYTES;
+  return Number(write.slice(write.lastIndexOf(" ", write.length - 7), -6));
+}
+
 export function bytesIn(writes: Iterable<string>): number {
   let bytes = 0;
-  for (const write of writes)
-    bytes += write.endsWith(" bytes") ? Number(write.split(" ").at(-2)) : WRITE_BYTES;
+  for (const write of writes) bytes += bytesOfWrite(write);
   return bytes;
+}
+
+/** What has happened in one of a node's pools. */
+export interface PoolRecord {
+  /** The largest share that was in use. */
+  peak: number;
+  /** The writes of guests that have failed for lack of space. */
+  failedWrites: number;
 }
 
 /** A file system or a ZFS pool. */
@@ -33,7 +48,7 @@ export interface Snapshot {
   readonly header?: number;
 }
 
-/** A disk. Its content is the list of the writes that it contains. */
+/** A disk. Its content is the last write to each of its blocks, and blocks.ts knows which of them it shares. */
 export interface Volume {
   data: readonly string[];
   snapshots: Snapshot[];
@@ -44,6 +59,8 @@ export interface Volume {
   size?: number;
   /** The resume token of an unfinished `zfs recv -s`. */
   token?: string | undefined;
+  /** The space that this unfinished receive takes. */
+  partialBytes?: number;
   /** Only a volume on LVM-thin has this. Its snapshots are volumes of their own. */
   lv?: LvState;
 }
@@ -61,8 +78,6 @@ export interface LvState {
   skipsActivation: boolean;
   /** The processes other than guests that have opened it. */
   readonly users: Set<Process>;
-  /** Simulated guests never overwrite anything, so a test sets the space that only this volume takes. */
-  exclusiveBytes?: number;
 }
 
 export interface ThinPool {

@@ -1,4 +1,5 @@
 import { isSet, snapshotNames, volumeRole, volumesOf } from "../../../src/pve/guests/config.ts";
+import { shareBlocks } from "../blocks.ts";
 import { isOnThin, isSimulated, keyOf, openVolume } from "../storages.ts";
 import { lvOn } from "../thin-pools.ts";
 import { type Call, Exit, type Program, type SimNode } from "../world.ts";
@@ -65,9 +66,10 @@ function clone(call: Call, id: string, copy: string): Promise<string> {
         { data, snapshots: [], ...(origin && { origin }) },
         diskAt(node, id, slot).options,
       );
-      if (isLinked && isOnThin(node, volid))
-        Object.assign(lvOn(node, keyOf(node, made)).lv, { origin: lvOn(node, keyOf(node, volid)) });
-      else if (!origin) await sleep(COPY_MS);
+      if (isLinked && isOnThin(node, volid)) {
+        const template = lvOn(node, keyOf(node, volid));
+        Object.assign(shareBlocks(lvOn(node, keyOf(node, made)), template).lv, { origin: template });
+      } else if (!origin) await sleep(COPY_MS);
       editConfig(node, copy, { ...settings, [slot]: made + diskAt(node, id, slot).options });
     }
     if (isCt) editConfig(node, id, { lock: undefined });

@@ -7,9 +7,10 @@ import {
   type SectionEdit,
   setting,
 } from "../../../src/pve/files/section-file.ts";
+import { bytesOnlyIn } from "../blocks.ts";
 import type { Database } from "../database.ts";
 import { replicableOf } from "../guest-needs.ts";
-import { assertSpace, WRITE_BYTES } from "../pool-space.ts";
+import { assertStreamFits, freeBytesOn } from "../pool-space.ts";
 import { assertActive } from "../storage-status.ts";
 import { datasetOf, storageOf } from "../storages.ts";
 import { Exit, type Program, type SimNode, type Snapshot, type Volume } from "../world.ts";
@@ -193,12 +194,11 @@ async function replicate(
     for (const [index, [volume, snapshot]] of taken.entries()) {
       await pause(source, 1_000);
       assertConnected();
-      importVolume(
-        target,
-        datasets[index] ?? "",
-        volume.snapshots.slice(0, volume.snapshots.indexOf(snapshot) + 1),
-        bases[index],
-      );
+      const sent = volume.snapshots.slice(0, volume.snapshots.indexOf(snapshot) + 1);
+      const known = sent.findIndex(({ name }) => name === bases[index]);
+      const bytes = bytesOnlyIn(sent.slice(known + 1), [sent[known]]);
+      source.zfsSentBytes += Math.min(bytes, freeBytesOn(target));
+      importVolume(target, datasets[index] ?? "", sent, bases[index]);
     }
   } catch (error) {
     for (const [volume, snapshot] of taken) destroySnapshot(source, volume, snapshot);
@@ -244,9 +244,8 @@ export function importVolume(
   baseName: string | undefined,
 ): void {
   if (baseName === undefined && target.volumes.has(name)) throw new Exit(`volume '${name}' already exists`);
-  const writes = snapshots.at(-1)?.data.length ?? 0;
   if (baseName === undefined) {
-    assertSpace(target, "receive new filesystem stream", writes * WRITE_BYTES);
+    assertStreamFits(target, "receive new filesystem stream", bytesOnlyIn(snapshots));
     target.volumes.set(name, { data: [], snapshots: [] });
   }
   const replica = volumeOn(target, name);
@@ -269,8 +268,12 @@ export function importVolume(
       true,
     );
   if (isBlocked) throw new Exit(`cannot destroy snapshot of ${name}: dataset is busy`);
-  assertSpace(target, "receive incremental stream", (writes - replica.data.length) * WRITE_BYTES);
   const newest = snapshots.findIndex(({ guid }) => guid === replica.snapshots.at(-1)?.guid);
+  assertStreamFits(
+    target,
+    "receive incremental stream",
+    bytesOnlyIn(snapshots.slice(newest + 1), [snapshots[newest]]),
+  );
   for (const snapshot of snapshots.slice(newest + 1)) addSnapshot(replica, snapshot);
 }
 
@@ -315,7 +318,8 @@ function isDue(node: SimNode, job: Section): boolean {
       node.ring.some(({ name }) => name === setting(job, "target")) &&
       seconds >= tried + 60 * (failures <= 3 ? 5 * failures : 30)
     );
-  const period = 60 * Number(/^\*\/(\d+)$/.exec(setting(job, "schedule") ?? "*/15")?.[1] ?? 1e6);
+  const [, count = 1e6, inHours] = /^\*\/(\d+)(:00)?$/.exec(setting(job, "schedule") ?? "*/15") ?? [];
+  const period = Number(count) * (inHours ? 3_600 : 60);
   return tried === 0 || Math.floor(seconds / period) > Math.floor(tried / period);
 }
 

@@ -1,7 +1,8 @@
 import type { StreamingProcess } from "../../../src/host/host.ts";
+import { unsharedBytes, writeWhile } from "../blocks.ts";
 import { WRITE_BYTES } from "../pool-space.ts";
 import { assertClosed, type Lv, lvOn, thinPoolOn, usageOf } from "../thin-pools.ts";
-import { bytesIn, Exit, type Process, type Program, type SimNode } from "../world.ts";
+import { bytesIn, Exit, HOLE, type Process, type Program, type SimNode } from "../world.ts";
 import { slowLinks } from "./zfs-streams.ts";
 
 /*
@@ -22,8 +23,6 @@ const TRANSFER_MS = 2_000;
 const SLOW_READ_MS = 35 * 60_000;
 const NO_ROOM = 28;
 const CHECKPOINT = "tmx.copy.at=";
-/** A block that was discarded, or has never been written. */
-const HOLE = "";
 
 function differences(data: readonly string[], base: readonly string[]): Part["blocks"] {
   const indexes = [...(data.length > base.length ? data : base).keys()];
@@ -91,11 +90,9 @@ async function receive({ node, args: [path = "", limitPercent], open, read }: En
     const part: Part = JSON.parse(await read());
     if (lv.isReadOnly || volume.size !== part.size || !part.tags.every((tag) => lv.tags.includes(tag)))
       throw new Exit(`${path} is not the copy that this stream belongs to`);
-    const [before, data] = [volume.data, [...volume.data]];
-    for (const [at, write] of part.blocks) data[at] = write;
-    volume.data = Array.from(data.slice(0, data.findLastIndex(Boolean) + 1), (one) => one ?? HOLE);
-    if (100 * Math.max(...Object.values(usageOf(node, lv.pool))) >= Number(limitPercent)) {
-      volume.data = before;
+    const fits = () => 100 * Math.max(...Object.values(usageOf(node, lv.pool))) < Number(limitPercent);
+    if (writeWhile(volume, part.blocks, fits) < part.blocks.length || !fits()) {
+      node.notePeak(lv.pool, Number(limitPercent) / 100);
       throw new Exit(`${lv.pool} would be more than ${limitPercent} % full`, NO_ROOM);
     }
     if (part.isLast) return;
@@ -208,8 +205,8 @@ export const programs: Record<string, Program> = {
     const blocks = differences(volume.data, other?.data ?? []);
     if (verb === "digest" && slowLinks.has(node.world)) await sleep(SLOW_READ_MS);
     if (verb === "digest") return `${Bun.hash(JSON.stringify([volume.size, volume.data])).toString(16)}\n`;
-    if (verb === "written") return blocks.length > 0 ? "yes\n" : "no\n";
+    if (verb === "written") return unsharedBytes(volume, other) > 0 ? "yes\n" : "no\n";
     if (verb === "differ") return `${bytesOf(blocks) + Math.abs(volume.size - (other?.size ?? 0))}\n`;
-    return verb === "unshared" ? `${bytesOf(written(blocks))}\n` : undefined;
+    return verb === "unshared" ? `${unsharedBytes(volume, other)}\n` : undefined;
   },
 };

@@ -1,22 +1,15 @@
 import type { StreamingProcess } from "../../../src/host/host.ts";
-import { assertSpace } from "../pool-space.ts";
+import { bytesOnlyIn } from "../blocks.ts";
+import { assertSpace, assertStreamFits, freeBytesOn, partialBytesOf } from "../pool-space.ts";
 import { Exit, type Program, type SimNode, type Snapshot, type Volume, type World } from "../world.ts";
-import {
-  addSnapshot,
-  destroyVolume,
-  parseArgs,
-  pathOf,
-  rollBack,
-  snapshotOn,
-  volumeOn,
-  WRITE_BYTES,
-} from "./zfs.ts";
+import { addSnapshot, destroyVolume, parseArgs, pathOf, rollBack, snapshotOn, volumeOn } from "./zfs.ts";
 
 /* `zfs send` and `zfs recv`. A stream has two chunks, so that it can break off in between (docs/facts/zfs.md#resuming). */
 
 interface Stream extends Pick<Snapshot, "name" | "guid" | "data"> {
   /** The guid of the snapshot on which an incremental stream builds. */
   readonly from: string | undefined;
+  readonly bytes: number;
   readonly isResumed: boolean;
 }
 
@@ -50,6 +43,7 @@ function streamOf(node: SimNode, args: readonly string[]): Stream {
     guid: snapshot.guid,
     data: snapshot.data,
     from: from || undefined,
+    bytes: bytesOnlyIn([snapshot], [origin]),
     isResumed: token !== undefined,
   };
 }
@@ -87,6 +81,7 @@ export function sendStream(connect: () => Promise<SimNode>, args: readonly strin
         await connect();
         if (!node.remember(slowStreams).delete(stream.guid)) throw new Exit("", 137);
       }
+      node.zfsSentBytes += stream.bytes;
       yield Buffer.from("end");
       resolve({ exitCode: 0, stderr: "" });
     } catch (error) {
@@ -157,7 +152,7 @@ function beginReceive(node: SimNode, args: readonly string[], stream: Stream): (
       `cannot receive incremental stream: most recent snapshot of ${name} does not match incremental source`,
     );
   const assertUnmodified = () => {
-    if (!isNew && !isForced && existing.data.length !== base?.data.length)
+    if (!isNew && !isForced && !Bun.deepEquals(existing.data, base?.data))
       throw new Exit(
         `cannot receive incremental stream: destination ${name} has been modified since most recent snapshot`,
       );
@@ -165,14 +160,17 @@ function beginReceive(node: SimNode, args: readonly string[], stream: Stream): (
   assertUnmodified();
   const action = `receive ${base ? "incremental" : "new filesystem"} stream`;
   assertSpace(node, action);
-  const volume = existing ?? { data: base?.data ?? [], snapshots: [], ...(base && { origin: base }) };
+  const volume: Volume = existing ?? { data: base?.data ?? [], snapshots: [], ...(base && { origin: base }) };
   if (options.has("s")) {
+    volume.partialBytes = partialBytesOf(volume);
     volume.token = `${stream.guid}-${stream.from ?? ""}`;
     node.volumes.set(name, volume);
   }
   return () => {
     assertUnmodified();
-    assertSpace(node, action, (stream.data.length - (base?.data.length ?? 0)) * WRITE_BYTES);
+    const [missing, free] = [stream.bytes - partialBytesOf(volume), freeBytesOn(node)];
+    if (free <= missing) volume.partialBytes = partialBytesOf(volume) + free;
+    assertStreamFits(node, action, free <= missing ? Infinity : missing);
     if (isForced && base && !isNew) rollBack(node, volume, base, true);
     volume.token = undefined;
     node.volumes.set(name, volume);
@@ -183,10 +181,10 @@ function beginReceive(node: SimNode, args: readonly string[], stream: Stream): (
 export const programs: Record<string, Program> = {
   zfs({ node, args: [verb, flag, ...args] }) {
     if (verb === "send" && flag === "-nP") {
-      const { guid, from, data } = streamOf(node, args);
+      const { guid, from, bytes } = streamOf(node, args);
       const base = snapshotByGuid(node, from);
       const names = [base ?? [], snapshotByGuid(node, guid) ?? []].flat().map((one) => pathOf(node, one));
-      return `${[base ? "incremental" : "full", ...names, (data.length - (base?.data.length ?? 0)) * WRITE_BYTES].join("\t")}\n`;
+      return `${[base ? "incremental" : "full", ...names, bytes].join("\t")}\n`;
     }
     if (verb !== "recv" || flag !== "-A") return undefined;
     const [name = ""] = args;

@@ -1,16 +1,18 @@
 import { dirname } from "node:path/posix";
 import { setting } from "../../../src/pve/files/section-file.ts";
-import { assertSpace, reservations, WRITE_BYTES, writtenIntoReservation, zfsSpaceOf } from "../pool-space.ts";
-import { sectionsIn } from "../storage-config.ts";
+import { bytesOnlyIn, type Stored, shareBlocks, unsharedBytes } from "../blocks.ts";
 import {
-  bytesIn,
-  Exit,
-  type Program,
-  type SimNode,
-  type Snapshot,
-  type Volume,
-  type World,
-} from "../world.ts";
+  assertSpace,
+  noteZfsPeaks,
+  partialBytesOf,
+  reservations,
+  unusedReservation,
+  WRITE_BYTES,
+  writtenIntoReservation,
+  zfsSpaceOf,
+} from "../pool-space.ts";
+import { sectionsIn } from "../storage-config.ts";
+import { Exit, type Program, type SimNode, type Snapshot, type Volume, type World } from "../world.ts";
 import { plainLvs } from "./lvm.ts";
 
 /* The `zfs` command, whose datasets are the pools, their storages and the volumes. Source: docs/facts/zfs.md. */
@@ -58,8 +60,8 @@ export function addSnapshot(
     isDeferred: false,
     header: volume.header ?? 0,
   };
-  volume.snapshots.push(snapshot);
   volume.data = data;
+  volume.snapshots.push(shareBlocks(snapshot, volume));
   return snapshot;
 }
 
@@ -70,6 +72,7 @@ export function isBusy(node: SimNode, snapshot: Snapshot): boolean {
 /** Returns false if a hold or a clone keeps the snapshot. */
 export function destroySnapshot(node: SimNode, volume: Volume, snapshot: Snapshot): boolean {
   if (isBusy(node, snapshot)) return false;
+  noteZfsPeaks(node);
   volume.snapshots = volume.snapshots.filter((one) => one !== snapshot);
   return true;
 }
@@ -82,6 +85,7 @@ export function destroyVolume(node: SimNode, name: string): void {
   const held = volume.snapshots.find(({ holds }) => holds.size > 0);
   if (held) throw new Exit(`cannot destroy snapshot ${name}@${held.name}: it's being held.`);
   if (isOpen) throw new Exit(`cannot destroy '${name}': dataset is busy`);
+  noteZfsPeaks(node);
   node.volumes.delete(name);
   destroyDeferred(node);
 }
@@ -91,7 +95,8 @@ export function rollBack(node: SimNode, volume: Volume, base: Snapshot, recursiv
   if (recursive) for (const one of newerThan(volume, base)) destroySnapshot(node, volume, one);
   if (newerThan(volume, base).length > 0)
     throw new Exit("cannot rollback: more recent snapshots or bookmarks exist");
-  volume.data = base.data;
+  noteZfsPeaks(node);
+  shareBlocks(volume, base);
   volume.header = base.header ?? 0;
 }
 
@@ -127,7 +132,8 @@ export function parseArgs(args: readonly string[], valued: string) {
   return { options, operands };
 }
 
-type Row = Readonly<Record<string, string | number | undefined>>;
+/** Counting blocks takes time, so sizes are functions. */
+type Row = Readonly<Record<string, string | number | undefined | (() => number)>>;
 
 /** The health of each node's pool, if it is not ONLINE. Only the listings show it. */
 export const poolStates = new WeakMap<SimNode, "DEGRADED" | "SUSPENDED">();
@@ -170,48 +176,62 @@ function list(node: SimNode, args: readonly string[]): string {
       );
   }
   const fields = (options.get("o")?.[0] ?? "name").split(",");
-  const output = rows.map((row) => `${fields.map((field) => row[field] ?? "-").join("\t")}\n`).join("");
+  const cell = (row: Row, field: string) => {
+    const value = field.startsWith("written@") ? writtenSince(node, String(row.name), field) : row[field];
+    return typeof value === "function" ? value() : (value ?? "-");
+  };
+  const output = rows.map((row) => `${fields.map((field) => cell(row, field)).join("\t")}\n`).join("");
   if (missing.length > 0) throw new Exit(missing.join("\n"), 1, output);
   return output;
 }
 
 const SPACE = { written: 0, refreservation: 0 };
 
-function headerBytes(header: number | undefined, previous: Snapshot | undefined): number {
-  return (header ?? 0) > (previous?.header ?? 0) ? 8_192 : 0;
+/** Freeing data writes metadata too (docs/facts/zfs.md#writes-that-change-nothing). */
+function writtenAfter(previous: Snapshot | undefined, one: Stored & Pick<Volume, "header">): number {
+  if (unsharedBytes(one, previous) > 0) return bytesOnlyIn([one], [previous]) || 57_344;
+  return (one.header ?? 0) > (previous?.header ?? 0) ? 8_192 : 0;
 }
 
-function volumeRow(
-  node: SimNode,
-  name: string,
-  { header, data, snapshots, origin, token, size }: Volume,
-): Row {
-  const bytesSince = (snapshot: Snapshot | undefined) => bytesIn(data) - bytesIn(snapshot?.data ?? []);
-  const sizes = {
-    written: bytesSince(snapshots.at(-1) ?? origin) || headerBytes(header, snapshots.at(-1)),
-    used: bytesSince(origin),
-  };
+function writtenSince(node: SimNode, path: string, property: string): number | undefined {
+  const volume = node.volumes.get(path.split("@")[0] ?? "");
+  const since = volume?.snapshots.find(({ name }) => property === `written@${name}`);
+  return since && writtenAfter(since, path.includes("@") ? snapshotOn(node, path) : volumeOn(node, path));
+}
+
+function volumeRow(node: SimNode, name: string, volume: Volume): Row {
+  const { snapshots, origin, token, size } = volume;
   return {
     name,
-    ...sizes,
+    written: () => writtenAfter(snapshots.at(-1) ?? origin, volume),
+    used: () =>
+      bytesOnlyIn([volume, ...snapshots], [origin]) + unusedReservation(volume) + partialBytesOf(volume),
+    usedbydataset: () => bytesOnlyIn([volume], [origin]),
+    usedbysnapshots: () => bytesOnlyIn(snapshots, [volume, origin]),
+    usedbyrefreservation: () => unusedReservation(volume),
+    referenced: () => bytesOnlyIn([volume]),
     origin: pathOf(node, origin),
     receive_resume_token: token,
     volsize: size,
   };
 }
 
-function snapshotRows(node: SimNode, volume: string, { snapshots, origin }: Volume): Row[] {
-  return snapshots.map(({ name, guid, data, holds, header }, index) => ({
-    name: `${volume}@${name}`,
-    guid,
-    written:
-      bytesIn(data) - bytesIn((snapshots[index - 1] ?? origin)?.data ?? []) ||
-      headerBytes(header, snapshots[index - 1] ?? origin),
-    referenced: bytesIn(data),
-    userrefs: holds.size,
-    creation: creations.get(node.world)?.get(guid),
-    clones: [...node.volumes].flatMap(([clone, one]) => (one.origin?.guid === guid ? clone : [])).join(","),
-  }));
+function snapshotRows(node: SimNode, dataset: string, volume: Volume): Row[] {
+  const { snapshots, origin } = volume;
+  return snapshots.map((snapshot, index) => {
+    const { name, guid, holds } = snapshot;
+    const [previous, next] = [snapshots[index - 1] ?? origin, snapshots[index + 1] ?? volume];
+    return {
+      name: `${dataset}@${name}`,
+      guid,
+      written: () => writtenAfter(previous, snapshot),
+      used: () => bytesOnlyIn([snapshot], [previous, next]),
+      referenced: () => bytesOnlyIn([snapshot]),
+      userrefs: holds.size,
+      creation: creations.get(node.world)?.get(guid),
+      clones: [...node.volumes].flatMap(([clone, one]) => (one.origin?.guid === guid ? clone : [])).join(","),
+    };
+  });
 }
 
 function destroy(node: SimNode, args: readonly string[]): void {
@@ -340,8 +360,8 @@ export const programs: Record<string, Program> = {
         )
         .join("");
     if (verb === "diff") {
-      const [from, to] = args.slice(1).map((path) => snapshotOn(node, path).data.length);
-      return from === to ? "" : "M\t/file\n";
+      const [from, to] = args.slice(1).map((path) => snapshotOn(node, path).data);
+      return Bun.deepEquals(from, to) ? "" : "M\t/file\n";
     }
     if (!CHANGES[verb]) return undefined;
     CHANGES[verb](node, args);

@@ -6,6 +6,7 @@ import { stopUnit } from "../../../../../sim/programs/systemd.ts";
 import { slowLinks } from "../../../../../sim/programs/zfs-streams.ts";
 import type { Simulator } from "../../../../../sim/simulator.ts";
 import { createLv, fillThinPool, lvOn, lvsOn, thinPoolOn, usageOf } from "../../../../../sim/thin-pools.ts";
+import { largeWrite } from "../../../../../sim/world.ts";
 import { until } from "../../../../guests/replication/simulated.ts";
 import { findings, hasReached, MINUTE, ours, withReplica } from "./simulated.ts";
 
@@ -35,7 +36,7 @@ test("only as much is given up as is needed, the owner is told, and replication 
     for (const day of [1, 2]) await takePoint(sim, `auto-2026010${day}-0000`);
     createLv(node, "pve/tmxpart_vm-200-disk-0_sync-1");
     for (const name of ours(sim, "pve1"))
-      lvOn(node, name).lv.exclusiveBytes = 0.025 * thinPoolOn(node).dataBytes;
+      lvOn(node, name).data = [largeWrite("overwritten", 0.025 * thinPoolOn(node).dataBytes)];
     fillThinPool(node, { data: 0.96 });
     await sim.wait(3 * MINUTE);
     expect(ours(sim, "pve1")).toEqual(["pve/tmx_vm-100-disk-0_auto-20260102-0000"]);
@@ -51,9 +52,9 @@ test("without /etc/pve, a guest that overwrites 1 GB a second does not fill the 
   withReplica({}, async (sim) => {
     const node = sim.node("pve1");
     node.stopService("pve-cluster");
-    const { lv } = lvOn(node, ours(sim, "pve1")[0] ?? "");
+    const snapshot = lvOn(node, ours(sim, "pve1")[0] ?? "");
     for (let bytes = 0; ours(sim, "pve1").length > 0; bytes += 1e9) {
-      lv.exclusiveBytes = bytes;
+      snapshot.data = [largeWrite("overwritten", bytes)];
       expect(usageOf(node).data).toBeLessThan(0.97);
       await sim.wait(1_000);
     }
