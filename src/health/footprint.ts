@@ -5,7 +5,7 @@ import type { Cluster } from "../model/cluster.ts";
 import { driver } from "../model/disks/disks.ts";
 import type { FootprintItem } from "../model/disks/footprint.ts";
 import type { InspectedCluster } from "../model/inspection/inspected.ts";
-import { fillOf } from "../model/storages/space.ts";
+import { fillOf } from "../model/space/limits.ts";
 import { poolOf, shownName } from "../storage/volume-names.ts";
 import type { Finding } from "./finding.ts";
 

@@ -1,6 +1,7 @@
 import { formatGuests, utcTime } from "../../format.ts";
 import type { InspectedCluster } from "../../model/inspection/inspected.ts";
-import { describeSpace, fillOf, freeUpAdvice } from "../../model/storages/space.ts";
+import { fillOf } from "../../model/space/limits.ts";
+import { describeSpace, freeUpAdvice } from "../../model/storages/space.ts";
 import type { Check, Finding } from "../finding.ts";
 
 /** Checks the health of all pools, and the space in those that hold replicated guests or their replicas. */

@@ -6,7 +6,7 @@ import { zfsPoolOf } from "../../pve/guests/storage.ts";
 import type { StorageFacts } from "../../storage/probes.ts";
 import { guestOfDisk, isThin } from "../../storage/volume-names.ts";
 import type { Room } from "../protection-plan/types.ts";
-import { roomBefore } from "../storages/space.ts";
+import { roomBefore } from "../space/limits.ts";
 import { thinFactsOf } from "./probed.ts";
 import { dataBytes, freeIn } from "./thin/room.ts";
 
@@ -26,7 +26,7 @@ export function roomOf(
         return thin && freeIn(thin, storage, purpose);
       }
       const space = factsOf(node)?.space?.get(zfsPoolOf(storage) ?? "");
-      return space && roomBefore(space, purpose === "move" ? "filling" : "low");
+      return space && Math.max(0, roomBefore(space, purpose === "move" ? "alert" : "sync"));
     },
     toSend(dataset, home, target) {
       const [source, there] = [thinOf(home), thinOf(target)];

@@ -3,8 +3,9 @@
 import { dirname } from "node:path/posix";
 import { UserError } from "../../errors.ts";
 import { size } from "../../format.ts";
-import { type PoolSpace, SNAPSHOT_BYTES, type Usages } from "../../storage/pool.ts";
+import type { PoolSpace, Usages } from "../../storage/pool.ts";
 import { isThin, poolOf, shownName } from "../../storage/volume-names.ts";
+import { fillOf, roomBefore } from "../space/limits.ts";
 
 /** The additional space that a dataset is going to take. */
 export interface SpaceNeed {
@@ -78,34 +79,6 @@ export function freeUpAdvice(node: string, pool = "", bytes?: number): string {
   return `free up space on ${node}${amount}. To see what uses it, run there: tailmox doctor --space; ${listing}`;
 }
 
-/**
- * - "full": ZFS may refuse even a snapshot.
- * - "exhausted": a guest would start, but might use up the rest at once.
- * - "low": less than 10 % is free.
- * - "filling": less than 20 % is free.
- *
- * The absolute limits keep a large pool from being reported while it has space for months.
- */
-export function fillOf({
-  freeBytes,
-  totalBytes,
-}: PoolSpace): "full" | "exhausted" | "low" | "filling" | "ok" {
-  if (freeBytes < SNAPSHOT_BYTES) return "full";
-  if (freeBytes < Math.min(1e9, 0.01 * totalBytes)) return "exhausted";
-  if (freeBytes < reserveOf(totalBytes, "low")) return "low";
-  return freeBytes < reserveOf(totalBytes, "filling") ? "filling" : "ok";
-}
-
-/** The free space below which a pool has that fill level. */
-function reserveOf(totalBytes: number, level: FillLimit): number {
-  return level === "low" ? Math.min(500e9, 0.1 * totalBytes) : Math.min(1e12, 0.2 * totalBytes);
-}
-
-/** How much a pool takes before it reaches that fill level. */
-export function roomBefore({ freeBytes, totalBytes }: PoolSpace, level: FillLimit): number {
-  return Math.max(0, freeBytes - reserveOf(totalBytes, level));
-}
-
 export function hasQuota({ name }: PoolSpace): boolean {
   return name.includes("/");
 }
@@ -135,7 +108,10 @@ export function roomAfter(parent: string, usages: Usages, needs: readonly SpaceN
   // Without a quota, the findings about space go by the size of the whole pool.
   const total = pool && pool.available <= 1.05 * available ? pool.used + pool.available : used + available;
   const left = available - neededIn(parent, needs);
-  return { left, isEnough: left >= reserveOf(total, limit) };
+  return {
+    left,
+    isEnough: roomBefore({ freeBytes: left, totalBytes: total }, limit === "low" ? "sync" : "alert") >= 0,
+  };
 }
 
 /** Throws E_COPY_ROOM if a guest's `own` snapshots would take too much. Those of thin disks take nothing, and always pass. */

@@ -2,7 +2,8 @@ import { dirname } from "node:path/posix";
 import { lvPath } from "../../../storage/thin/list.ts";
 import { isThin, withoutThin } from "../../../storage/volume-names.ts";
 import { thinFactsOf } from "../../disks/probed.ts";
-import { describeSpace, fillOf, freeUpAdvice, hasQuota } from "../../storages/space.ts";
+import { fillOf } from "../../space/limits.ts";
+import { describeSpace, freeUpAdvice, hasQuota } from "../../storages/space.ts";
 import type { Source } from "../assessment.ts";
 import type { Context } from "./context.ts";
 

@@ -1,7 +1,8 @@
 import { expect, test } from "bun:test";
 import { assessGuest } from "../../../../src/model/placement/assess.ts";
 import { parseNodeFacts } from "../../../../src/model/placement/node-facts.ts";
-import { describeSpace, fillOf } from "../../../../src/model/storages/space.ts";
+import { fillOf } from "../../../../src/model/space/limits.ts";
+import { describeSpace } from "../../../../src/model/storages/space.ts";
 import { parseSpace } from "../../../../src/storage/zfs/probes.ts";
 import { clusterOf, guestOf, nodeOf, outcome } from "./assessed.ts";
 

@@ -1,0 +1,185 @@
+/**
+ * Whether there is room in a pool, and what gives way. The order of claims is the owner's guests, saved data, a current
+ * replica, and then history. The drivers only measure, list and delete. docs/decisions.md#space has the reasons.
+ */
+
+import { type Capacity, type Level, LIMITS, LIST_LIMITS, roomBefore } from "./limits.ts";
+
+export interface Pool extends Capacity {
+  /** The used share of a thin pool's metadata. */
+  readonly metadata?: number | undefined;
+  /** The used share of LVM's list of volumes, and the share that one volume takes. */
+  readonly list?: { readonly used: number; readonly perVolume: number } | undefined;
+}
+
+/** Something of tailmox that could give way. Saved data never does, so it is none of these. */
+export interface Holding {
+  /**
+   * - "transfer": an unfinished copy.
+   * - "point": a restore point.
+   * - "kept": the point from before an unusual change (churn.ts).
+   * - "disputed": a kept point for whose sake the guest's syncs are waiting.
+   * - "base": the snapshot on a guest's own node on which its next sync builds.
+   * - "replica": a replica whose guest's node has the same data.
+   */
+  readonly kind: "transfer" | "point" | "kept" | "disputed" | "base" | "replica";
+  readonly guest: string;
+  readonly timeMs: number;
+  /** What deleting it frees once those before it in `inGuestOrder` are gone. Without it, the pool has to be read after each. */
+  readonly bytes?: number | undefined;
+  /** How much data the guest has. */
+  readonly guestBytes?: number | undefined;
+  /** Its entries in LVM's list. */
+  readonly volumes?: number | undefined;
+}
+
+/** A point is "spare" unless it is one of its guest's newest two. */
+type Rank = Exclude<Holding["kind"], "point"> | "spare" | "recent";
+
+interface Rule {
+  readonly level: Level;
+  readonly list?: number;
+  readonly displaces: readonly Rank[];
+}
+
+const POINTS = ["spare", "recent"] as const;
+
+const RULES = {
+  /** The upkeep of every pool. */
+  history: { level: "history", list: LIST_LIMITS.history, displaces: ["spare"] },
+  /** The upkeep of a pool in which guests run, in two steps. */
+  guests: { level: "sync", displaces: POINTS },
+  emergency: { level: "guests", displaces: ["transfer", ...POINTS, "kept", "disputed", "base", "replica"] },
+  /** A point that the upkeep would delete at once is not worth sending. */
+  "old point": { level: "history", list: LIST_LIMITS.history, displaces: [] },
+  "new point": { level: "unusual", list: LIST_LIMITS.point, displaces: [] },
+  /** A first sync stops early in LVM's list, so that the replicas that exist can go on. */
+  replica: { level: "sync", list: LIST_LIMITS.replica, displaces: POINTS },
+  sync: { level: "sync", list: LIST_LIMITS.sync, displaces: [...POINTS, "kept"] },
+  /** Ransomware in one guest must cost no guest its last clean version. Its own newest points are not clean. */
+  "unusual sync": { level: "unusual", list: LIST_LIMITS.sync, displaces: ["spare"] },
+  /** A snapshot that lets an older one go. */
+  "next base": { level: "exhausted", list: LIST_LIMITS.sync, displaces: [] },
+  /** A snapshot that the upkeep would delete at once is of no use. */
+  "first base": { level: "guests", list: LIST_LIMITS.sync, displaces: [] },
+  /** The clones of a test failover. */
+  test: { level: "sync", displaces: [] },
+  /** Data that the owner has asked for, as in a failback, a migration or a restore. */
+  command: { level: "command", displaces: [...POINTS, "kept"] },
+  /** The same for data that is in the pool already. A margin would only refuse an owner whose guest has filled the pool. */
+  rescue: { level: "exhausted", displaces: [...POINTS, "kept"] },
+} as const satisfies Record<string, Rule>;
+
+export type Purpose = keyof typeof RULES;
+
+export interface Claim {
+  readonly purpose: Purpose;
+  /** The guest for which it is made. */
+  readonly guest?: string | undefined;
+  readonly bytes?: number;
+  readonly volumes?: number;
+}
+
+export interface Shortage {
+  readonly of: "data" | "metadata" | "list";
+  readonly level: Level;
+  readonly missingBytes: number;
+}
+
+export type Decision<T extends Holding> =
+  | { readonly verdict: "go" }
+  /** Delete `first` in its order, but only until `shortageOf` finds none. */
+  | { readonly verdict: "free"; readonly first: readonly T[]; readonly shortage: Shortage }
+  /** Nothing is deleted for a claim that would not fit even then. `shortage` is what would still be missing. */
+  | { readonly verdict: "wait"; readonly shortage: Shortage };
+
+const UPKEEP: readonly Purpose[] = ["history", "guests", "emergency"];
+
+export function decideSpace<T extends Holding>(
+  pool: Pool,
+  claim: Claim,
+  holdings: readonly T[] = [],
+  nowMs = 0,
+): Decision<T> {
+  const shortage = shortageOf(pool, claim);
+  if (!shortage) return { verdict: "go" };
+  const order = orderOf(holdings, claim, shortage, nowMs);
+  // What a deletion frees of the metadata cannot be measured.
+  const isKnown = shortage.of !== "metadata" && order.every(({ bytes }) => bytes !== undefined);
+  const after = (count: number) => shortageOf(without(pool, order.slice(0, count)), claim);
+  const count = order.findIndex((_, index) => !after(index + 1)) + 1;
+  if (count > 0) return { verdict: "free", first: isKnown ? order.slice(0, count) : order, shortage };
+  const left = after(order.length) ?? shortage;
+  const isHopeless = !UPKEEP.includes(claim.purpose) && (isKnown || left.of === "list");
+  if (order.length === 0 || isHopeless) return { verdict: "wait", shortage: left };
+  return { verdict: "free", first: order, shortage };
+}
+
+/** What keeps a claim from fitting into the pool as it is. */
+export function shortageOf(pool: Pool, { purpose, bytes = 0, volumes = 0 }: Claim): Shortage | undefined {
+  const { level, list }: Rule = RULES[purpose];
+  const missingBytes = bytes - roomBefore(pool, level);
+  if (missingBytes > 0) return { of: "data", level, missingBytes };
+  if ((pool.metadata ?? 0) >= LIMITS[level]) return { of: "metadata", level, missingBytes: 0 };
+  const isListed = !pool.list || !list || pool.list.used + volumes * pool.list.perVolume <= list;
+  return isListed ? undefined : { of: "list", level, missingBytes: 0 };
+}
+
+export function levelOf(purpose: Purpose): Level {
+  return RULES[purpose].level;
+}
+
+function without(pool: Pool, gone: readonly Holding[]): Pool {
+  const volumes = gone.reduce((sum, one) => sum + (one.volumes ?? 0), 0);
+  return {
+    ...pool,
+    freeBytes: pool.freeBytes + bytesOf(gone),
+    list: pool.list && { ...pool.list, used: pool.list.used - volumes * pool.list.perVolume },
+  };
+}
+
+function bytesOf(holdings: readonly Holding[]): number {
+  return holdings.reduce((sum, { bytes = 0 }) => sum + bytes, 0);
+}
+
+const KINDS: readonly Holding["kind"][] = ["transfer", "point", "kept", "disputed", "base", "replica"];
+
+/** The order in which one guest's holdings give way, and in which a driver has to measure them. */
+export function inGuestOrder<T extends Holding>(holdings: readonly T[]): T[] {
+  return holdings.toSorted((a, b) => KINDS.indexOf(a.kind) - KINDS.indexOf(b.kind) || a.timeMs - b.timeMs);
+}
+
+const DAY_MS = 86_400_000;
+/** A guest that rewrites this share of itself in a day, such as a camera recorder, has no history worth other guests'. */
+export const BUSY_SHARE = 1 / 3;
+const RECENT_POINTS = 2;
+
+/** Within a rank, the greatest weight goes first, and then the oldest. */
+function orderOf<T extends Holding>(all: readonly T[], claim: Claim, { of }: Shortage, nowMs: number): T[] {
+  const { displaces }: Rule = RULES[claim.purpose];
+  const ranked = [...Map.groupBy(inGuestOrder(all), ({ guest }) => guest)].flatMap(([guest, own]) => {
+    const points = own.filter(({ kind }) => kind === "point");
+    const shareOf = (some: readonly Holding[]) => bytesOf(some) / (own[0]?.guestBytes || Infinity);
+    const days = Math.max(0.25, (nowMs - (points[0]?.timeMs ?? 0)) / DAY_MS);
+    const isBusy = shareOf(points) / days >= BUSY_SHARE;
+    const isSpared = !isBusy && !(claim.purpose === "unusual sync" && claim.guest === guest);
+    return own.map((holding) => {
+      const { kind, bytes = 0 } = holding;
+      if (kind !== "point")
+        return { holding, rank: kind, weight: kind === "base" ? bytes : -shareOf([holding]) };
+      // Each guest's history may cost the same share of its size.
+      const later = points.slice(points.indexOf(holding));
+      const rank = isSpared && later.length <= RECENT_POINTS ? "recent" : "spare";
+      return {
+        holding,
+        rank,
+        weight: of === "list" ? later.length : shareOf(later) + 1e6 * Number(isBusy),
+      } as const;
+    });
+  });
+  const place = ({ rank }: { readonly rank: Rank }) => displaces.indexOf(rank);
+  return ranked
+    .filter((one) => place(one) >= 0)
+    .sort((a, b) => place(a) - place(b) || b.weight - a.weight || a.holding.timeMs - b.holding.timeMs)
+    .map(({ holding }) => holding);
+}

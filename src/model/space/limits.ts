@@ -1,0 +1,51 @@
+/** The one table of fill levels, for ZFS and LVM-thin. docs/space.md explains each of them to the owner. */
+
+import { SNAPSHOT_BYTES } from "../../storage/pool.ts";
+
+/** The used shares of a pool. */
+export const LIMITS = {
+  /** The owner is alerted if a pool is this full without its restore points. */
+  alert: 0.8,
+  /** Older restore points give way. */
+  history: 0.85,
+  /** No new point is added, and a large unusual change waits for the owner. */
+  unusual: 0.88,
+  /** No sync goes beyond this. A pool in which guests run gives up all of its points. */
+  sync: 0.9,
+  /** No command brings a guest's data beyond this, so that what arrives is not given up at once. */
+  command: 0.94,
+  /** A pool in which guests run gives up everything of tailmox but saved data. */
+  guests: 0.95,
+  /** A guest would start, but might use up the rest at once. */
+  exhausted: 0.99,
+} as const;
+export type Level = keyof typeof LIMITS;
+
+/** The shares refer to at most this size, so that a large pool is not called full while it has space for months. */
+const LARGEST_BYTES = { usually: 5e12, exhausted: 100e9 };
+
+/** The used shares of the area in which LVM lists a volume group's volumes. The rest is left to Proxmox and to a failover. */
+export const LIST_LIMITS = { history: 0.6, point: 0.65, replica: 0.7, sync: 0.8 } as const;
+
+export interface Capacity {
+  readonly freeBytes: number;
+  readonly totalBytes: number;
+}
+
+/** How much a pool takes before it reaches a level. It is negative beyond that. */
+export function roomBefore({ freeBytes, totalBytes }: Capacity, level: Level): number {
+  const sizeBytes = Math.min(totalBytes, LARGEST_BYTES[level === "exhausted" ? level : "usually"]);
+  return freeBytes - Math.round((1 - LIMITS[level]) * sizeBytes);
+}
+
+export function percentOf(level: Level): number {
+  return Math.round(100 * LIMITS[level]);
+}
+
+/** In a pool that is "full", ZFS may refuse even a snapshot. */
+export function fillOf(pool: Capacity): "full" | "exhausted" | "low" | "filling" | "ok" {
+  if (pool.freeBytes < SNAPSHOT_BYTES) return "full";
+  if (roomBefore(pool, "exhausted") < 0) return "exhausted";
+  if (roomBefore(pool, "sync") < 0) return "low";
+  return roomBefore(pool, "alert") < 0 ? "filling" : "ok";
+}
