@@ -129,7 +129,7 @@ function failed(result: TestResult, home = "NODE"): Finding {
     what: `guest ${guest} failed its test failover: ${message}`,
     ...(hasFoundDamage(result)
       ? {
-          why: "A disk or the memory of one of the two nodes may be failing. The next sync makes the replica equal its source again.",
+          why: "A disk or the memory of one of the two nodes may be failing. Either copy may be the damaged one, so the next sync keeps this replica as saved data, and makes a new one.",
           fix: `check the disks of both nodes (Disks > Show S.M.A.R.T. values). After that sync, ${repeat}`,
         }
       : {

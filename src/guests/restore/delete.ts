@@ -70,6 +70,8 @@ export async function planDelete(
 
 function describeSaved({ kind }: Version, { guest, fromNode, backup, cause }: FailoverRecord): string {
   if (kind === "deleted") return `the disks of the deleted guest ${guest} on ${fromNode}`;
+  if (cause === "differed")
+    return `the replica of guest ${guest} on ${fromNode} that differed from its source`;
   if (kind === "unreplicated") return `what guest ${guest} wrote on ${fromNode} after its last sync`;
   return backup !== undefined && cause === "restore"
     ? `the unpacked copy of ${backup}`

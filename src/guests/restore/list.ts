@@ -74,7 +74,7 @@ export function formatPoints(found: Versions, guest: string): string[] {
   const row = (point: Version) => [
     point.name,
     shortTime(point.timeMs),
-    KINDS[point.kind],
+    point.saved?.cause === "differed" ? "differing replica" : KINDS[point.kind],
     point.on.join(", ") || "-",
     point.bytes === undefined ? "-" : size(point.bytes),
   ];

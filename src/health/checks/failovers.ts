@@ -11,6 +11,7 @@ import {
   isOpen,
   isRestorePoint,
   oldDisksOf,
+  pointNameOf,
   shortName,
   spaceAdvice,
 } from "../../model/records/failovers.ts";
@@ -25,6 +26,7 @@ export const failoverChecks: readonly Check[] = [
   ranTwice,
   savedData,
   restorePoints,
+  differingReplicas,
 ];
 
 /** A job that has never run from the guest's current node will roll its target back, unless the target has a hold. */
@@ -192,7 +194,9 @@ function savedData({ members }: InspectedCluster): Finding[] {
 
 /** The owner has caused these, so they raise no alert. They only take space. */
 function restorePoints({ members }: InspectedCluster): Finding[] {
-  const saved = failoversOf(members).filter((one) => isRestorePoint(one) && hasSavedData(one));
+  const saved = failoversOf(members).filter(
+    (one) => isRestorePoint(one) && one.cause !== "differed" && hasSavedData(one),
+  );
   return [...Map.groupBy(saved, ({ cause }) => cause === "deleted")].flatMap(
     ([isDeleted, own]): Finding[] => {
       const savedDisks = own.flatMap((one) => one.savedDisks);
@@ -219,6 +223,26 @@ function restorePoints({ members }: InspectedCluster): Finding[] {
       ];
     },
   );
+}
+
+/** Only the owner can tell which copy is right, so this stays until one is chosen. */
+function differingReplicas({ members }: InspectedCluster): Finding[] {
+  const saved = failoversOf(members).filter((one) => one.cause === "differed" && hasSavedData(one));
+  return saved.map((one) => {
+    const { guest, fromNode, stage } = one;
+    const restore = `tailmox restore ${guest} ${pointNameOf(one)}`;
+    return {
+      ...{ id: "copies-differ", level: stage === "closed" ? "danger" : "advice", guest, members: [] },
+      what: `guest ${guest} and its replica on ${fromNode} had different data, and both copies are kept`,
+      why:
+        "A disk or the memory of either node may be failing, so tailmox cannot know which copy is right. " +
+        `Replication continues with the guest's own data. The copy from ${fromNode} is kept as ${pointNameOf(one)}, and takes more space as the guest changes.`,
+      fix:
+        `compare the files of both: ${restore} --mount; tailmox restore ${guest} replica --mount. ` +
+        `To go back to the copy from ${fromNode}, which saves the present state: ${restore}. ` +
+        `To discard it permanently: ${restore} --delete --accept-risk whole-disk`,
+    };
+  });
 }
 
 function firstName([first]: readonly FailoverRecord[], members: readonly InspectedNode[]): string {

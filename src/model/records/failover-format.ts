@@ -71,6 +71,7 @@ const failoverJson = z.object({
   isUndone: z.boolean().optional(),
   reason: z.enum(["restore", "deleted"]).optional(),
   isOfMigration: z.boolean().optional(),
+  hasDiffered: z.boolean().optional(),
   trouble: line.optional(),
   shortage: line.optional(),
   detected: z.boolean().optional(),
@@ -172,6 +173,7 @@ const CAUSES = {
   undo: {},
   restore: { reason: "restore" },
   migration: { reason: "restore", isOfMigration: true },
+  differed: { reason: "restore", hasDiffered: true },
   replaced: { reason: "restore", detected: true },
   deleted: { reason: "deleted", detected: true },
 } as const;
@@ -181,9 +183,11 @@ function formerCause({
   detected,
   isUndone,
   isOfMigration,
+  hasDiffered,
   kept,
 }: StoredFailover): FormerState["cause"] | undefined {
   if (isOfMigration) return "migration";
+  if (hasDiffered) return "differed";
   if (reason) return reason === "restore" && detected ? "replaced" : reason;
   if (!isUndone) return undefined;
   // Early releases dropped `reason`. Such data must not begin to expire, but a deletion that has begun must be finished.

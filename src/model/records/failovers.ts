@@ -4,7 +4,7 @@
  * changes the records, and failover-format.ts knows how they are stored.
  */
 
-import { counted, utcTime } from "../../format.ts";
+import { counted, timeStamp, utcTime } from "../../format.ts";
 import { otherPoolsOf, thinPoolsOf } from "../../pve/guests/storage.ts";
 import type { ClusterConfig } from "../../pve/nodes.ts";
 import { hasThinJob, jobsOf } from "../../pve/replication/jobs.ts";
@@ -91,8 +91,9 @@ export interface FormerState extends Data {
   /**
    * The guest had this state before `failback --undo` or `tailmox restore`, or this was its replica until Proxmox restored a
    * backup over it ("replaced") or deleted it. A "migration" has left it behind, with snapshots that could not move.
+   * A replica that has "differed" from its source may be the intact one of the two.
    */
-  readonly cause: "undo" | "restore" | "replaced" | "deleted" | "migration";
+  readonly cause: "undo" | "restore" | "replaced" | "deleted" | "migration" | "differed";
 }
 
 export interface StartPlan {
@@ -142,7 +143,7 @@ export function isOfOutage(record: FailoverRecord): record is OutageRecord {
 
 /** Whether only `tailmox restore` lists it, and `tailmox failover` does not. */
 export function isRestorePoint({ cause }: FailoverRecord): boolean {
-  return cause === "restore" || cause === "replaced" || cause === "deleted" || cause === "migration";
+  return ["restore", "replaced", "deleted", "migration", "differed"].includes(cause);
 }
 
 /** Whether the guest has left `fromNode` in an outage, and has not failed back. */
@@ -195,6 +196,11 @@ export function nameOf({ guest, takenMs }: Pick<FailoverRecord, "guest" | "taken
   return `${guest}-${new Date(takenMs).toISOString().slice(0, 19).replace(/[-:]/g, "").replace("T", "-")}`;
 }
 
+/** Its name as a restore point, such as "saved-1225-171203", in local time. */
+export function pointNameOf({ takenMs }: Pick<FailoverRecord, "takenMs">, prefix = "saved"): string {
+  return `${prefix}-${timeStamp(takenMs).slice(4)}${String(new Date(takenMs).getSeconds()).padStart(2, "0")}`;
+}
+
 /** A time at or after `wantedMs` that gives a new record of this guest a name of its own. */
 export function freeTime(
   failovers: readonly Pick<FailoverRecord, "guest" | "takenMs">[],
@@ -242,6 +248,7 @@ export function hasSavedData(failover: FailoverRecord): boolean {
 export function formatSavedData(failover: FailoverRecord): string {
   const { guest, copiedMs, savedDisks, cause, takenMs } = failover;
   if (cause === "deleted") return `the disks of deleted guest ${guest}`;
+  if (cause === "differed") return `a replica of guest ${guest} that differed from its source`;
   if (isRestorePoint(failover))
     return `a state of guest ${guest} that a ${cause === "migration" ? cause : "restore"} saved at ${utcTime(takenMs)} UTC`;
   const disks = savedDisks.filter(isWholeDisk).length + oldDisksOf(failover).length;

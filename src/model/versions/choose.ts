@@ -37,7 +37,10 @@ export function choosePoint<T extends Version>(
     throw refuse(`${localTime(time.fromMs)} is in the future`);
   // The VMID may have belonged to another guest at that time.
   const exists = points.some(({ isOfDeleted }) => !isOfDeleted);
-  const newest = earlier.find(({ isOfDeleted, saved }) => isOfDeleted !== exists && !saved?.isPartialSync);
+  const newest = earlier.find(
+    ({ isOfDeleted, saved }) =>
+      isOfDeleted !== exists && !saved?.isPartialSync && saved?.cause !== "differed",
+  );
   if (newest && !isExact) return newest;
   const [only, other] = fitting;
   if (only && !other) return only;

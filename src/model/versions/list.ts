@@ -1,6 +1,5 @@
 /** Finds the versions of guests, and changes nothing. */
 
-import { timeStamp } from "../../format.ts";
 import { readPveFile } from "../../pve/files/pve-files.ts";
 import {
   disksOf,
@@ -27,6 +26,7 @@ import {
   isOpen,
   isRestorePoint,
   isWholeDisk,
+  pointNameOf,
   type SavedData,
   type SavedDisk,
 } from "../records/failovers.ts";
@@ -279,10 +279,9 @@ function savedPoints(
     isOfDeleted && savedText !== undefined && !isRestorePoint(saved) && saved.savedDisks.every(isWholeDisk);
   const kind =
     saved.cause === "deleted" || isRemains ? "deleted" : isOfOutage(saved) ? "unreplicated" : "saved";
-  const second = String(new Date(saved.takenMs).getSeconds()).padStart(2, "0");
   const head: DiskVersion = {
     guest: saved.guest,
-    name: `${kind === "deleted" ? kind : "saved"}-${timeStamp(saved.takenMs).slice(4)}${second}`,
+    name: pointNameOf(saved, kind === "deleted" ? kind : "saved"),
     kind,
     timeMs: saved.cause === "deleted" ? saved.copiedMs : (saved.endedMs ?? saved.takenMs),
     on: [...new Set(saved.savedDisks.map(({ node }) => node))],

@@ -97,18 +97,12 @@ export async function dropUnsent({ guest, source, target }: Pair): Promise<void>
   );
 }
 
-/** Deletes the target's points that were deleted, and the damaged ones that can be sent again. Returns whether there were any. */
+/** Deletes the target's points that were deleted, but none for differing from the source's. Returns whether there were any. */
 export async function prunePoints(pair: Pair): Promise<boolean> {
   const { source, target } = pair;
-  const isSuspect = target.replica !== undefined && isDamaged(target.replica);
-  const intact = source.versions.filter((one) => !isDamaged(one));
   const kept = [...source.versions, ...(await lastCopies(pair, target, source.versions))];
-  const points = allOf(target).filter(
-    (one) =>
-      one.kind === "point" && (isAmong(intact, one) ? isSuspect || isDamaged(one) : !isAmong(kept, one)),
-  );
-  const why = isSuspect ? "the replica differs from its source" : "that restore point has been deleted";
-  return routinely(why, () => pruneVersions(target.node, points));
+  const points = allOf(target).filter((one) => one.kind === "point" && !isAmong(kept, one));
+  return routinely("that restore point has been deleted", () => pruneVersions(target.node, points));
 }
 
 /**

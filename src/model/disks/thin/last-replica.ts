@@ -1,6 +1,7 @@
 /**
  * A sync deletes the replica that it replaces. That replica may be all that is left of a guest that was deleted or restored
- * from a backup, or be newer than the one from which a failover has started the guest. It then becomes saved data first.
+ * from a backup, be newer than the one from which a failover has started the guest, or differ from its source. It then
+ * becomes saved data first.
  */
 
 import { dirname } from "node:path/posix";
@@ -21,6 +22,7 @@ import {
 } from "../../records/failovers.ts";
 import { saveConfig } from "../../records/saved-configs.ts";
 import { savedName } from "../names.ts";
+import { isDamaged } from "./basis.ts";
 import { allOf } from "./follow.ts";
 import { isLinked, liveVolumes, presentHistory, RESTORED_TAG } from "./history.ts";
 import { fieldsOf, versionName } from "./layout.ts";
@@ -33,6 +35,8 @@ interface Irreplaceable {
   readonly replica: StoredVersion;
   /** The time of the older version from which the guest has continued. Without it, the guest has other disks altogether. */
   readonly forkMs?: number;
+  /** It is of the guest's present disks, but a comparison has found other content in it. */
+  readonly isDiffering?: boolean;
 }
 
 /** Returns the target's replica if it has data that the guest has never had, or has lost with its disks. */
@@ -79,19 +83,40 @@ async function findFork(
   return hasMigrated ? undefined : timeMs;
 }
 
+/**
+ * Saves a sync that differs from its source, because either of the two may be the damaged one. Call it before a sync is
+ * deleted. The guest's own node has such a sync after a migration; after a failover, the guest runs on that data.
+ */
+export async function saveDiffering(pair: Pair): Promise<void> {
+  const { cluster, guest, source, target } = pair;
+  for (const side of [target, source]) {
+    const live = liveVolumes(guest, side.store.lvs);
+    const replica = side.versions.find((one) => one.kind === "sync" && isDamaged(one));
+    if (!replica || replica.disks.some((disk) => isLinked(disk, live))) continue;
+    // A comparison also marks the sync that is under way, which needs no copy of its own.
+    const isCovered = (await readFailovers(cluster.here, guest.id)).some(
+      ({ cause, fromNode, takenMs }) =>
+        cause === "differed" && fromNode === side.node.name && takenMs >= replica.timeMs,
+    );
+    if (!isCovered) await saveReplica({ ...pair, target: side }, { replica, isDiffering: true });
+  }
+}
+
 /** It needs no space, and can be repeated after an interruption, because a tag remembers the name of the record. */
 export async function saveReplica(
   { cluster: { here }, guest, target }: Pair,
-  { replica, forkMs }: Irreplaceable,
+  { replica, forkMs, isDiffering }: Irreplaceable,
 ): Promise<void> {
   const { node, store } = target;
   const [first] = replica.disks;
-  if (!first || first.lv.tags.includes(SAVED_TAG)) return;
+  // A replica that has differed is saved again, with its points, if its guest is then deleted.
+  const mark = isDiffering ? "differed" : "saved";
+  if (!first || first.lv.tags.includes(`tmx.${mark}`)) return;
   const takenMs = Number(
-    fieldsOf(first.lv).savedMs ?? freeTime(await readFailovers(here), guest.id, Math.floor(clock.now())),
+    fieldsOf(first.lv)[`${mark}Ms`] ?? freeTime(await readFailovers(here), guest.id, Math.floor(clock.now())),
   );
   const id = { guest: guest.id, takenMs };
-  await tagLv(node, lvOf(first.lv), { add: [`tmx.savedMs=${takenMs}`] });
+  await tagLv(node, lvOf(first.lv), { add: [`tmx.${mark}Ms=${takenMs}`] });
   const savedDisks: SavedDisk[] = [];
   for (const { volume, lv } of replica.disks) {
     const [dataset, bytes] = [savedName(id, volume), await unsharedBytes(node, lvOf(lv))];
@@ -106,9 +131,9 @@ export async function saveReplica(
       ]);
     savedDisks.push({ node: node.name, dataset, bytes });
   }
-  // After a failover, the guest keeps its points.
+  const keepsPoints = isDiffering || forkMs !== undefined;
   const points = allOf(target).filter(
-    ({ kind, history }) => kind === "point" && history === replica.history && forkMs === undefined,
+    ({ kind, history }) => kind === "point" && history === replica.history && !keepsPoints,
   );
   for (const { name, disks } of points)
     for (const { volume, lv, isPartial } of disks)
@@ -126,8 +151,9 @@ export async function saveReplica(
     savedDisks,
   };
   const cause = text === undefined || isSameGuest(parseGuestConfig(text), guest) ? "replaced" : "deleted";
-  const record: FailoverRecord =
-    forkMs === undefined
+  const record: FailoverRecord = isDiffering
+    ? { ...data, copiedMs: replica.timeMs, stage: "closed", cause: "differed" }
+    : forkMs === undefined
       ? { ...data, copiedMs: replica.timeMs, stage: "inspected", cause }
       : { ...data, copiedMs: forkMs, stage: "closed", cause: "detected", jobs: [] };
   await editFailovers(here, `note the former replica of guest ${guest.id} on ${node.name}`, (all) =>
@@ -135,7 +161,5 @@ export async function saveReplica(
   );
   // The tag survives a power failure, so the record has to as well.
   await syncFailovers(here);
-  await tagLv(node, lvOf(first.lv), { add: [SAVED_TAG] });
+  await tagLv(node, lvOf(first.lv), { add: [`tmx.${mark}`] });
 }
-
-const SAVED_TAG = "tmx.saved";

@@ -13,7 +13,7 @@ export const VERSION_PREFIX = "tmx_";
 export const PARTIAL_PREFIX = "tmxpart_";
 /** No sync deletes a version with this tag on any of its disks, or sends a newer one to its node. */
 export const HOLD_TAG = "tmx.hold";
-/** A replica with this tag differs from its source, so the next sync compares checksums instead of building on it. */
+/** A version with this tag differs from its source, and either may be right. No transfer builds on it. */
 export const DAMAGED_TAG = "tmx.damaged";
 
 /** An LV, named like a volume: "lvmthin:STORAGE/LV". */

@@ -25,7 +25,7 @@ import { replicatedGuest } from "../replicated-guest.ts";
 import { isDamaged } from "./basis.ts";
 import { dropUnsent, fetchPoints, prunePoints, pruneSyncs, sendPoints } from "./follow.ts";
 import { isLinked, liveVolumes } from "./history.ts";
-import { findIrreplaceable, saveReplica } from "./last-replica.ts";
+import { findIrreplaceable, saveDiffering, saveReplica } from "./last-replica.ts";
 import { isAmong } from "./layout.ts";
 import { type Pair, readPair, type Side } from "./pair.ts";
 import { readPlacedPair } from "./places.ts";
@@ -60,6 +60,7 @@ export async function syncOnce(cluster: Cluster, job: Job, given: SyncOptions = 
   const volumes = thinVolumes(pair);
   if (!(await saveOwnReplica(pair))) return wait(`${guest.home} is saving its former replica`);
   const irreplaceable = await findIrreplaceable(pair);
+  if (!irreplaceable) await saveDiffering(pair);
   if (irreplaceable && (await isBeingSetAside(pair)))
     return wait(`${job.target} is saving its former replica`);
   if (irreplaceable) await saveReplica(pair, irreplaceable);
@@ -94,6 +95,8 @@ export async function syncOnce(cluster: Cluster, job: Job, given: SyncOptions = 
   const after = unchanged ? pair : await readPair(cluster, job);
   if (after.guest.home !== guest.home || after.target.replica?.id !== version.id) return "stopped";
   if (!unchanged && (await whyRefused(after))) return "stopped";
+  // A comparison may have ended during the transfer.
+  if (!irreplaceable) await saveDiffering(after);
   await prunePoints(after);
   await pruneSyncs(after, version, options);
   if (begun) return syncOnce(cluster, job, given);

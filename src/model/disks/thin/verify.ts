@@ -20,7 +20,7 @@ const BEGIN_S = 30;
 /** It is "unknown" if it was stopped, or if the source lacks that sync. */
 type Comparison = "equal" | "different" | "unknown";
 
-/** Reads a replica and its source in full. If they differ, the next sync repairs the replica. */
+/** Reads a replica and its source in full. If they differ, the next sync saves the replica, and makes a new one. */
 export async function verifyReplica(
   cluster: Cluster,
   { id, home }: GuestSetup,

@@ -153,7 +153,7 @@ test("a lack of space is stored as one, whatever its message says", () => {
 
 test("every stored field of a failover in progress survives the translation", () => {
   // The type makes a new field of the schema a part of this test.
-  const stored: Required<Omit<StoredFailover, "isUndone" | "reason" | "isOfMigration">> = {
+  const stored: Required<Omit<StoredFailover, "isUndone" | "reason" | "isOfMigration" | "hasDiffered">> = {
     isPartialSync: true,
     guest: "100",
     lost: "pve1",

@@ -3,9 +3,10 @@ import { testFailoverPart } from "../../../../../src/guests/index.ts";
 import { readStatus } from "../../../../../src/health/overview.ts";
 import { parseState } from "../../../../../src/host/state-file.ts";
 import { TESTS_STATE } from "../../../../../src/model/records/scheduled-tests.ts";
-import { RESTORE_POINTS, TEST_FAILOVER } from "../../../../../src/model/settings/keys.ts";
+import { KEEP_DELETED, RESTORE_POINTS, TEST_FAILOVER } from "../../../../../src/model/settings/keys.ts";
 import { applySettings } from "../../../../../src/settings/apply.ts";
 import { readFacts } from "../../../../../src/setup/stage.ts";
+import { typeCommand } from "../../../../released/command-line.ts";
 import { type Simulator, simulate } from "../../../../sim/simulator.ts";
 import { fillThinPool, lvOn } from "../../../../sim/thin-pools.ts";
 import { failing } from "../../failover/on-simulator.ts";
@@ -87,27 +88,63 @@ it("a point outlasts a live migration that renames the disks, and is pruned in i
   expect(named(sim, "pve2", new RegExp(point))).toEqual([]);
 });
 
-it("the scheduled test finds a damaged replica, and the next sync repairs it and its points", async (sim) => {
+/** The pool of one node silently changes a block that the guest has written long ago, and the scheduled test finds that. */
+async function findRot(sim: Simulator, node: string) {
   const states = await addHistory(sim);
-  for (const name of named(sim, "pve2", /disk-1/)) {
-    const volume = lvOn(sim.node("pve2"), name);
+  for (const name of named(sim, node, /disk-1/)) {
+    const volume = lvOn(sim.node(node), name);
     volume.data = ["rot", ...volume.data.slice(1)];
   }
   expect(await nextTest(sim)).toMatchObject({
     outcome: "failed",
     message: "its replica on pve2 differed from its source",
   });
-  const { cluster } = await sim.run("pve3", (one) => readStatus(one, 2_000), { isService: true });
-  expect(cluster?.findings.find(({ id }) => id === "test-failover-failed")).toMatchObject({
-    level: "danger",
-    fix: expect.stringContaining("S.M.A.R.T."),
-  });
   await sim.wait(120_000);
-  expect([sim.whereIs("rot"), replicaData(sim), named(sim, "pve2", /auto/).length]).toEqual([
+  sim.write("100");
+  await sim.runJob(JOB);
+  expect(replicaData(sim)).toEqual(dataOf(sim));
+  const [failed, differ] = [await finding(sim, "test-failover-failed"), await finding(sim, "copies-differ")];
+  expect([failed?.fix, differ?.level]).toEqual([expect.stringContaining("S.M.A.R.T."), "danger"]);
+  const [mountSaved = "", mountOwn = "", goBack = "", discard = ""] =
+    differ?.fix?.match(/(?<=tailmox )restore [^.;]+/g) ?? [];
+  for (const command of [mountSaved, mountOwn, "restore 100 --unmount"]) await follow(sim, command);
+  return { ...states, goBack, discard };
+}
+
+async function finding(sim: Simulator, wanted: string) {
+  const { cluster } = await sim.run("pve3", (one) => readStatus(one, 2_000), { isService: true });
+  return cluster?.findings.find(({ id }) => id === wanted);
+}
+
+async function follow(sim: Simulator, command: string): Promise<void> {
+  expect(await typeCommand(sim, "pve1", `${command} --yes`)).toMatchObject({ exitCode: 0 });
+}
+
+it("if home has changed a block, the other site's copies stay, and the owner goes back to its replica", async (sim) => {
+  const { point, atPoint, replica, goBack } = await findRot(sim, "pve1");
+  const onTarget = (pattern: RegExp) =>
+    named(sim, "pve2", pattern).map((name) => lvOn(sim.node("pve2"), name).data);
+  expect(onTarget(new RegExp(point))).toEqual(atPoint);
+  await set(sim, KEEP_DELETED, "1d");
+  await days(sim, 3);
+  await timer(sim, "pve2");
+  await sim.runJob(JOB);
+  const kept = onTarget(/kept-100/);
+  expect([named(sim, "pve2", new RegExp(point)), kept.map(([first]) => first)]).toEqual([
     [],
-    states.now,
-    2,
+    replica.map(([first]) => first),
   ]);
+  await follow(sim, goBack);
+  await expectAt(sim, kept);
+  expect(await finding(sim, "copies-differ")).toBeUndefined();
+  expect(await nextTest(sim)).toMatchObject({ outcome: "passed" });
+});
+
+it("if the other site has changed a block, the owner discards its copy", async (sim) => {
+  const { discard } = await findRot(sim, "pve2");
+  await follow(sim, discard);
+  await sim.runJob(JOB);
+  expect([await finding(sim, "copies-differ"), named(sim, "pve2", /kept/)]).toEqual([undefined, []]);
   expect(await nextTest(sim)).toMatchObject({
     outcome: "passed",
     message: expect.stringContaining("equals its source"),

@@ -155,7 +155,8 @@ test.each(["lost", "damaged"])("checksums are compared if the base is %s", (fate
     transfers(sim);
     await sim.runJob(JOB);
     expectCurrent(sim);
-    expect([transfers(sim), records(sim)]).toEqual([["unknown", "unknown"], []]);
+    expect(transfers(sim)).toEqual(["unknown", "unknown"]);
+    expect(records(sim)).toMatchObject(fate === "lost" ? [] : [{ hasDiffered: true }]);
   }),
 );
 

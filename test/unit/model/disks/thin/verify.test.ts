@@ -1,12 +1,12 @@
-import { expect } from "bun:test";
+import { expect, test } from "bun:test";
 import { driver } from "../../../../../src/model/disks/disks.ts";
 import { readSetup } from "../../../../../src/pve/guests/guest.ts";
 import { slowLinks } from "../../../../sim/programs/zfs-streams.ts";
-import type { Simulator } from "../../../../sim/simulator.ts";
+import { killAtSomeChanges, type Simulator } from "../../../../sim/simulator.ts";
 import { lvOn } from "../../../../sim/thin-pools.ts";
-import { errorOf, failing, failover } from "../../../guests/failover/on-simulator.ts";
+import { errorOf, failing, failover, records } from "../../../guests/failover/on-simulator.ts";
 import { addWritten, bootAndSave, expectSaved, it, JOB } from "../../../guests/failover/on-thin.ts";
-import { add, expectCurrent, namesOn, owner, sync } from "./syncing.ts";
+import { add, expectCurrent, namesOn, owner, sync, THIN } from "./syncing.ts";
 
 const verify = (sim: Simulator) =>
   sim.run("pve2", async (cluster) =>
@@ -31,6 +31,21 @@ it("a transfer that has built on a damaged replica does not resume", async (sim)
   await sim.runJob(JOB);
   expectCurrent(sim);
 });
+
+test(
+  "the sync after a difference saves the replica once, wherever it is killed",
+  () =>
+    killAtSomeChanges(THIN, async (sim, interrupted) => {
+      await add(sim, { disks: ["local-lvm"] });
+      await damage(sim);
+      await interrupted("pve1", sync());
+      await sim.runJob(JOB);
+      expectCurrent(sim);
+      const kept = namesOn(sim, "pve2", /^kept/).map((path) => lvOn(sim.node("pve2"), path).data[0]);
+      expect([kept, records(sim).length]).toEqual([["rot"], 1]);
+    }),
+  120_000,
+);
 
 it("a failover names the damage, the intact disks are saved, and the reverse sync is right", async (sim) => {
   const { unsynced } = await addWritten(sim);
