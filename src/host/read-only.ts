@@ -44,8 +44,14 @@ export function assertReading(argv: readonly string[]): void {
   );
 }
 
+/** Adds a program of a higher layer, which this file cannot import, to the list. */
+export function declareReading<T extends readonly string[]>(prefix: T): T {
+  READING.push(prefix);
+  return prefix;
+}
+
 /** A command that starts with one of these prefixes changes nothing, whatever follows. */
-const READING: readonly (readonly string[])[] = [
+const READING: (readonly string[])[] = [
   ["base64", "-w0"],
   ["cat", "--"],
   ["bridge", "-json", "-compressvlans", "vlan", "show"],

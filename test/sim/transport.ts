@@ -7,7 +7,7 @@ import type { Argv, Host, StreamingProcess, Transport, Watch } from "../../src/h
 import { openHost } from "../../src/host/host.ts";
 import { noJournal } from "../../src/host/log.ts";
 import type { RunOptions, RunResult } from "../../src/host/run.ts";
-import { REPAIR_POOL, RUN_LVM, THIN_BLOCKS } from "../../src/storage/thin/programs.ts";
+import { MEASURE_FREED, REPAIR_POOL, RUN_LVM, THIN_BLOCKS } from "../../src/storage/thin/programs.ts";
 import { isInPve } from "./database.ts";
 import { FAULT_TEXT, faults, resultOf } from "./faults.ts";
 import { passesFirewall } from "./firewall.ts";
@@ -37,6 +37,7 @@ const SCRIPT_NAMES = new Map(
 );
 // These consist of several files, and are named after the last one.
 SCRIPT_NAMES.set(RUN_LVM[2], "lvm.pl").set(REPAIR_POOL[2], "pool.pl").set(THIN_BLOCKS[2], "volumes.pl");
+SCRIPT_NAMES.set(MEASURE_FREED[2], "freed.pl");
 
 /** Names a script of src/ by its file, whether it is passed as text or was installed. */
 function normalize(argv: readonly string[]): readonly string[] {

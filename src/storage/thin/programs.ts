@@ -1,9 +1,11 @@
 import { UserError } from "../../errors.ts";
 import { lastLines } from "../../format.ts";
+import { declareReading } from "../../host/read-only.ts";
 import type { RunResult } from "../../host/run.ts";
 import { unreached } from "../../host/ssh.ts";
 import blocks from "./scripts/blocks.pl" with { type: "text" };
 import device from "./scripts/device.pl" with { type: "text" };
+import freed from "./scripts/freed.pl" with { type: "text" };
 import lvm from "./scripts/lvm.pl" with { type: "text" };
 import metadata from "./scripts/metadata.pl" with { type: "text" };
 import pool from "./scripts/pool.pl" with { type: "text" };
@@ -18,6 +20,9 @@ export const REPAIR_POOL = program("repair_pool", [lvm, pool, device, metadata, 
 
 /** Reads and writes the contents of volumes. scripts/volumes.pl lists its commands. */
 export const THIN_BLOCKS = program("run_verb", [lvm, pool, device, metadata, blocks, volumes]);
+
+/** Takes VG/POOL, and measures sets of volumes. It activates nothing, and releases the metadata that it reserves. */
+export const MEASURE_FREED = declareReading(program("print_freed", [lvm, pool, device, metadata, freed]));
 
 function program(entry: string, files: readonly string[]) {
   return ["perl", "-e", `${files.join("")}main(\\&${entry});\n`, "--"] as const;

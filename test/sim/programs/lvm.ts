@@ -3,6 +3,7 @@ import { parseArgs } from "node:util";
 import { THIN_JOBS_FILE } from "../../../src/pve/files/job-files.ts";
 import {
   assertClosed,
+  bytesOnlyInLvs,
   createLv,
   EXTENT_BYTES,
   isOpen,
@@ -214,6 +215,14 @@ export const programs: Record<string, Program> = {
   "unmount-volume.sh": () => "",
   "lvm.pl": runLvm,
   /** A simulated command is atomic, so it leaves nothing to repair. */
+  "freed.pl"({ node, input, args: [pool = ""] }) {
+    if (thinPoolOn(node, pool).isReserved)
+      throw new Exit(`another program has reserved a snapshot of the metadata of ${pool}`);
+    const paths = new Map(lvsOn(node).map((path) => [lvOn(node, path).lv.uuid, path]));
+    const pathsIn = (set: string) => set.split(" ").flatMap((uuid) => paths.get(uuid) ?? []);
+    const sets = input.split("\n").slice(0, -1);
+    return sets.map((set) => `${bytesOnlyInLvs(node, pathsIn(set))}\n`).join("");
+  },
   "pool.pl": ({ node, args: [path] }) => thinPoolOn(node, path) && "",
 };
 

@@ -17,7 +17,8 @@ sub read_checked {
     my ($metadata, $block, $salt) = @_;
     my $data = read_at($metadata, $block * 4096, 4096);
     my ($checksum, $number) = unpack('V x4 Q<', $data);
-    return $data if $number == $block && $checksum == (crc32c(substr($data, 4)) ^ $salt);
+    return $data
+        if $number == $block && ($metadata->{skips_checksums} || $checksum == (crc32c(substr($data, 4)) ^ $salt));
     die "block $block of $metadata->{path} is damaged\n";
 }
 
