@@ -3,8 +3,9 @@
 import { utcTime } from "../../format.ts";
 import type { InspectedCluster } from "../../model/inspection/inspected.ts";
 import { isStarting } from "../../model/inspection/node-facts.ts";
-import { GIVE_UP_NOTE, THIN_LIMITS, THIN_SERVICE } from "../../model/parts/thin.ts";
+import { GIVE_UP_NOTE, THIN_SERVICE } from "../../model/parts/thin.ts";
 import type { PoolWatch, WatchedPool } from "../../model/records/thin-pools.ts";
+import { percentOf } from "../../model/space/limits.ts";
 import type { Finding } from "../finding.ts";
 
 export function thinPoolFindings({ members }: InspectedCluster): Finding[] {
@@ -52,18 +53,23 @@ function faults(node: string, pool: WatchedPool): Finding[] {
   }));
 }
 
-/** The second limit has an ID of its own, so that it causes a second alert. */
-function space(node: string, { id, dataPercent = 0, metadataPercent = 0 }: WatchedPool): Finding[] {
-  const percent = Math.max(dataPercent, metadataPercent);
-  if (percent / 100 < THIN_LIMITS.alert) return [];
-  const isData = percent === dataPercent;
+/** Restore points give way by themselves, so the first limit ignores them. The second has its own ID, and so its own alert. */
+function space(node: string, pool: WatchedPool): Finding[] {
+  const { id, dataPercent = 0, metadataPercent = 0, historyPercent = 0 } = pool;
+  const isFull = Math.max(dataPercent, metadataPercent) >= percentOf("sync");
+  const lasting = Math.max(0, Math.floor(dataPercent - historyPercent));
+  if (!isFull && Math.max(lasting, metadataPercent) < percentOf("alert")) return [];
+  const isData = (isFull ? dataPercent : lasting) >= metadataPercent;
   const enlarge = `lvextend ${isData ? "-l +100%FREE" : "--poolmetadatasize +1G"} ${id}`;
+  const without = lasting < dataPercent ? `, and ${lasting} % without its restore points` : "";
   return [
     {
-      id: percent / 100 < THIN_LIMITS.refuse ? "thin-pool-low" : "thin-pool-full",
+      id: isFull ? "thin-pool-full" : "thin-pool-low",
       level: "danger",
       members: [node],
-      what: `${isData ? "" : "the metadata of "}the thin pool ${id} on ${node} is ${percent} % full`,
+      what: isData
+        ? `the thin pool ${id} on ${node} is ${dataPercent} % full${without}`
+        : `the metadata of the thin pool ${id} on ${node} is ${metadataPercent} % full`,
       why: GIVE_UP_NOTE,
       fix: `free up space on ${node}. To see what uses it, run there: tailmox doctor --space; lvs. If vgs shows free space, you can enlarge the pool: ${enlarge}`,
     },
@@ -78,8 +84,8 @@ function givenUp(node: string, { id, givenUp: deleted }: WatchedPool): Finding[]
       level: "danger",
       members: [node],
       what: `the thin pool ${id} on ${node} was almost full, so tailmox deleted ${deleted.what.join(", ")}`,
-      why: `That was on ${utcTime(deleted.atMs)} UTC. No disk of a guest and no saved data was touched. Replication continues by itself when there is room, but its next run reads the whole disks.`,
-      fix: `free up space on ${node}, or keep fewer restore points. This finding ends after a day`,
+      why: `That was on ${utcTime(deleted.atMs)} UTC. No disk of a guest and no saved data was touched. Replication continues by itself when there is room. Without its sync snapshot, a guest's next sync reads the whole disks.`,
+      fix: `free up space on ${node}. To see what uses it, run there: tailmox doctor --space. This finding ends after a day`,
     },
   ];
 }

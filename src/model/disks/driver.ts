@@ -156,6 +156,8 @@ export interface DiskSnapshot {
   readonly timeMs: number;
   /** What deleting it would free. */
   readonly bytes?: number | undefined;
+  /** It is the point from before an unusual change, and is kept until then (src/model/space/churn.ts). */
+  readonly keptUntilMs?: number | undefined;
 }
 
 /** The name of the scheduled point that a snapshot is a part of. */

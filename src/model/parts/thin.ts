@@ -7,15 +7,17 @@ import { THIN_PREFIX } from "../../storage/volume-names.ts";
 import { parseQueue, QUEUE_FILE } from "../records/initial-syncs.ts";
 import { REPLICAS_STATE } from "../records/replicas.ts";
 import { THIN_UNIT } from "../records/thin-pools.ts";
+import { percentOf } from "../space/limits.ts";
 import type { RequestedPart } from "./part.ts";
 
 /** The used shares of a thin pool's data or metadata at which tailmox alerts, adds nothing more, and deletes its copies. */
 export const THIN_LIMITS = { alert: 0.8, refuse: 0.9, giveUp: 0.95 } as const;
 
 export const GIVE_UP_NOTE =
-  "A full thin pool stops its guests. At 90 %, replication pauses. At 95 % at the latest, tailmox deletes unfinished transfers, " +
-  "then its sync snapshots, then restore points from the oldest on, and then replicas whose guest's node still has the same data. " +
-  "Other nodes keep their copies of those points. It never deletes saved data.";
+  `A full thin pool stops its guests. From ${percentOf("history")} %, tailmox deletes older restore points. ` +
+  `At ${percentOf("sync")} %, syncs into the pool wait, and a pool in which guests run gives up its points. ` +
+  `At ${percentOf("guests")} %, that pool also gives up points from before an unusual change, sync snapshots, ` +
+  "and replicas whose guest's node has the same data. tailmox never deletes saved data.";
 
 export const THIN_SERVICE: Service = {
   unit: THIN_UNIT,

@@ -10,9 +10,11 @@ const poolJson = z.object({
   /** They are rounded down, so that the file rarely changes. A pool that has failed has neither. */
   dataPercent: z.number().optional(),
   metadataPercent: z.number().optional(),
+  /** The share of the pool that deleting all restore points and unfinished transfers would free, if it was measured. */
+  historyPercent: z.number().optional(),
   /** What has outlasted an attempt to repair it. */
   faults: z.array(z.object({ id: line, what: line, fix: line })),
-  /** What tailmox has deleted for lack of space. It is reported for a day after the last deletion. */
+  /** What tailmox has deleted in a pool that was almost full, as opposed to the routine trimming of points. It is reported for a day after the last deletion. */
   givenUp: z.object({ atMs: z.number(), what: z.array(line) }).optional(),
 });
 export type WatchedPool = z.output<typeof poolJson>;
