@@ -1,6 +1,7 @@
 import { UserError } from "../../errors.ts";
 import { lastLines } from "../../format.ts";
 import type { Argv, Reader } from "../../host/host.ts";
+import { rememberLast } from "../../host/remember-last.ts";
 import { isMissing } from "../../host/run.ts";
 import { trim } from "../../host/unix-text.ts";
 import { thinFailure } from "./programs.ts";
@@ -77,7 +78,9 @@ export const LIST_THIN: Argv = [
 ];
 
 /** Parses the output of a `LIST_THIN` that has succeeded. Returns undefined if it is not understood. */
-export function parseThin(stdout: string): ThinListing | undefined {
+export const parseThin = rememberLast(parseListing, 2);
+
+function parseListing(stdout: string): ThinListing | undefined {
   const pools: ThinPool[] = [];
   const lvs: Lv[] = [];
   for (const line of stdout.split("\n").filter((one) => trim(one) !== "")) {

@@ -98,7 +98,7 @@ function groupsIn<Lv extends TaggedLv>(lvs: Iterable<Lv>, only: string | undefin
   for (const lv of lvs) {
     const named = parseVersionName(lv.name);
     if (!named || (only !== undefined && named.guest !== only)) continue;
-    const tagged = tagsJson.safeParse(fieldsOf(lv)).data;
+    const tagged = labelOf(lv);
     if (!tagged) continue;
     const { guest, version: name, volume, isPartial } = named;
     const { index, slot, ...label } = tagged;
@@ -158,6 +158,14 @@ const tagsJson = z.object({
   index: count,
   slot: z.string().optional(),
 });
+
+/** A run groups the same listing many times. */
+const labels = new WeakMap<TaggedLv["tags"], z.output<typeof tagsJson> | undefined>();
+
+function labelOf(lv: TaggedLv) {
+  if (!labels.has(lv.tags)) labels.set(lv.tags, tagsJson.safeParse(fieldsOf(lv)).data);
+  return labels.get(lv.tags);
+}
 
 /** The tags of one disk, such as "tmx.serial=7". */
 export function versionTags(label: VersionLabel, index: number, slot?: string): string[] {
