@@ -30,7 +30,9 @@ const newBlock = (write: string) => (write === HOLE ? undefined : { bytes: bytes
 /** Tests assign `data` directly. Whatever has appeared there since the last look counts as newly written. */
 function layoutOf(stored: Stored): Layout {
   const { data, origin } = stored;
-  const known = layouts.get(stored) ?? (origin ? layoutOf(origin) : EMPTY);
+  const last = layouts.get(stored);
+  if (last?.data === data) return last;
+  const known = last ?? (origin ? layoutOf(origin) : EMPTY);
   const layout = known.data === data ? known : { data, blocks: followed(known, data) };
   layouts.set(stored, layout);
   return layout;

@@ -1,9 +1,19 @@
 import { basename, dirname } from "node:path/posix";
 import { setting } from "../../src/pve/files/section-file.ts";
+import { zfsPoolOf, zfsSpaceOf } from "./pool-space.ts";
 import { destroyVolume, POOL, parentsOn } from "./programs/zfs.ts";
 import { assertEnabledOn, directoryOf, isShared, sectionOf, sectionsIn } from "./storage-config.ts";
-import { createLv, isLv, lvOn, lvsOn, removeLv, thinPoolOf, thinStoragesOn } from "./thin-pools.ts";
-import { Exit, type SimNode, type Volume } from "./world.ts";
+import {
+  createLv,
+  isLv,
+  lvOn,
+  lvsOn,
+  removeLv,
+  thinPoolOf,
+  thinStoragesOn,
+  usedBytesIn,
+} from "./thin-pools.ts";
+import { bytesIn, Exit, type SimNode, type Volume, WRITE_BYTES } from "./world.ts";
 
 /* Proxmox's storage plugins, for ZFS, LVM-thin, directories and shared storages. */
 
@@ -114,6 +124,21 @@ export function allocate(node: SimNode, volid: string, volume: Volume, options =
     assertEnabledOn(node, storageOf(volid));
     createLv(node, name, { pool, data: volume.data, size: volume.size ?? sizeIn(options) });
   } else volumes.set(name, volume);
+}
+
+/** Proxmox does not look at the free space before it copies a disk, so a copy that is too large fills the pool. */
+export function assertCopyFits(node: SimNode, volid: string, data: readonly string[]): void {
+  const [thin, dataset] = [thinPoolOf(node, storageOf(volid)), datasetOf(node, storageOf(volid))];
+  const pool = node.thinPools.get(thin ?? "");
+  const free = pool
+    ? pool.dataBytes - usedBytesIn(node, thin)
+    : dataset
+      ? zfsSpaceOf(node, dataset).available
+      : Infinity;
+  // Ordinary writes are only marks, and a test that fills a pool decides itself what fails.
+  if (bytesIn(data) <= Math.max(free, data.length * WRITE_BYTES)) return;
+  node.notePeak(thin ?? zfsPoolOf(node, dataset ?? ""), 1);
+  throw new Exit(`cannot write to ${volid}: No space left on device`, 255);
 }
 
 export function sizeIn(options: string): number {

@@ -2,6 +2,7 @@ import { allVolumesOf, type GuestConfig } from "../../src/pve/guests/config.ts";
 import { assertEnabledOn } from "./storage-config.ts";
 import {
   allocate,
+  assertCopyFits,
   findVolume,
   freeVolume,
   isOnThin,
@@ -53,6 +54,7 @@ export function copyWholeDisks(
         size = DISK_BYTES,
         lv,
       } = isOnThin(source, volid) ? lvOn(source, keyOf(source, volid)) : openVolume(source, volid);
+      assertCopyFits(target, copy, data);
       allocate(target, copy, { data, size, snapshots: [] });
       copies.set(volid, copy);
       const pool = source.thinPools.get(lv?.pool ?? "");

@@ -82,8 +82,12 @@ export function lvsOn(node: SimNode): string[] {
 export function lvOn(node: SimNode, path: string): Lv {
   const volume = node.volumes.get(path);
   if (!volume) throw new Exit(`  Failed to find logical volume "${path}"`, 5);
-  return Object.assign(volume, { size: volume.size ?? DISK_BYTES, lv: volume.lv ?? newState(node, path) });
+  return isComplete(volume)
+    ? volume
+    : Object.assign(volume, { size: volume.size ?? DISK_BYTES, lv: volume.lv ?? newState(node, path) });
 }
+
+const isComplete = (volume: Volume): volume is Lv => volume.size !== undefined && volume.lv !== undefined;
 
 function newState(node: SimNode, path: string): LvState {
   const ids = [...node.volumes.values()].map(({ lv }) => lv?.thinId ?? 0);
@@ -138,8 +142,8 @@ export function snapshotLv(node: SimNode, from: string, to: string, state: Parti
 }
 
 export function isOpen(node: SimNode, volume: Lv): boolean {
-  const isAttached = [...node.running.values()].some((disks) => disks.includes(volume));
-  return isAttached || [...volume.lv.users].some(({ isAlive }) => isAlive);
+  for (const disks of node.running.values()) if (disks.includes(volume)) return true;
+  return volume.lv.users.size > 0 && [...volume.lv.users].some(({ isAlive }) => isAlive);
 }
 
 export function assertClosed(node: SimNode, path: string): void {

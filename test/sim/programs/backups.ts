@@ -3,6 +3,7 @@ import type { Simulator } from "../simulator.ts";
 import { listStorages } from "../storage-status.ts";
 import {
   allocate,
+  assertCopyFits,
   findVolume,
   freeVolume,
   isOnThin,
@@ -162,6 +163,7 @@ async function restore(call: Call, volid: string, id: string): Promise<string> {
       return line.includes("backup=0") ? `#${line}` : line;
     const made = isCloudInit ? `${storage}:vm-${id}-cloudinit` : nextVolid(node, storage, id, !backup.isVm);
     if (findVolume(node, made)) throw new Exit(`${made} already exists`, 255);
+    assertCopyFits(node, made, backup.disks.get(key) ?? []);
     allocate(node, made, { data: backup.disks.get(key) ?? ["empty"], snapshots: [] }, rest);
     return `${key}: ${made}${rest}`;
   });

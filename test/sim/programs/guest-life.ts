@@ -1,6 +1,6 @@
 import { isSet, snapshotNames, volumeRole, volumesOf } from "../../../src/pve/guests/config.ts";
 import { shareBlocks } from "../blocks.ts";
-import { isOnThin, isSimulated, keyOf, openVolume } from "../storages.ts";
+import { assertCopyFits, isOnThin, isSimulated, keyOf, openVolume } from "../storages.ts";
 import { lvOn } from "../thin-pools.ts";
 import { type Call, Exit, type Program, type SimNode } from "../world.ts";
 import { allocated, COPY_MS, diskAt } from "./disks.ts";
@@ -61,6 +61,7 @@ function clone(call: Call, id: string, copy: string): Promise<string> {
       const origin = isLinked ? snapshots.find(({ name }) => name === "__base__") : undefined;
       const free = freeVolid(node, storageId, copy);
       const made = origin ? `${volid}/${free.split(":")[1]}` : free;
+      if (!isLinked) assertCopyFits(node, made, data);
       await storages.allocate(
         made,
         { data, snapshots: [], ...(origin && { origin }) },

@@ -7,6 +7,7 @@ import {
   createLv,
   EXTENT_BYTES,
   isOpen,
+  type Lv,
   lvOn,
   lvsOn,
   removeLv,
@@ -103,7 +104,7 @@ function poolRow(node: SimNode, path: string): Row {
   };
 }
 
-function volumeRow(node: SimNode, path: string, paths: ReadonlyMap<unknown, string>): Row {
+function volumeRow(node: SimNode, path: string, origin: string): Row {
   const volume = lvOn(node, path);
   const { lv, size, data } = volume;
   const state = isOpen(node, volume) ? "ao" : lv.isActive ? "a-" : "--";
@@ -111,22 +112,40 @@ function volumeRow(node: SimNode, path: string, paths: ReadonlyMap<unknown, stri
     lv_attr: `V${lv.isReadOnly ? "r" : "w"}i-${state}tz-${lv.skipsActivation ? "k" : "-"}`,
     ...{ lv_uuid: lv.uuid, lv_size: size, lv_time: lv.createdSeconds, thin_id: lv.thinId },
     ...{ pool_lv: basename(lv.pool), lv_tags: lv.tags.toSorted().join(",") },
-    origin: basename(paths.get(lv.origin) ?? ""),
+    origin: basename(origin),
     data_percent: state === "--" ? undefined : percent(bytesIn(data) / size),
   };
 }
 
+/** Each sync lists the volumes a dozen times, and few of them change. */
+const knownLines = new WeakMap<Lv, { readonly facts: readonly unknown[]; readonly line: string }>();
+
 function lvs({ node, args }: Call): string | undefined {
   if (!args.includes("--separator")) return undefined;
   const [separator, fields = ""] = ["--separator", "-o"].map((name) => args[args.indexOf(name) + 1]);
-  const paths = new Map([...node.volumes].map(([path, volume]) => [volume, path]));
-  const lines = [...node.thinPools.keys(), ...lvsOn(node)].map((path) => {
-    const own = node.thinPools.has(path) ? poolRow(node, path) : volumeRow(node, path, paths);
+  const format = (path: string, own: Row) => {
     const row: Row = { vg_name: dirname(path), lv_name: basename(path), ...own };
-    const cells = fields.split(",").map((field) => row[field] ?? "");
-    return `  ${cells.join(separator)}\n`;
-  });
-  return lines.join("");
+    return `  ${fields
+      .split(",")
+      .map((field) => row[field] ?? "")
+      .join(separator)}\n`;
+  };
+  const paths = new Map<unknown, string>();
+  for (const [path, volume] of node.volumes) paths.set(volume, path);
+  const lineOf = (path: string) => {
+    const volume = lvOn(node, path);
+    const { lv, size, data } = volume;
+    const origin = paths.get(lv.origin) ?? "";
+    const facts: unknown[] = [separator, fields, path, origin, size, data, isOpen(node, volume)];
+    facts.push(lv.tags, lv.isActive, lv.isReadOnly, lv.skipsActivation, lv.uuid, lv.createdSeconds, lv.pool);
+    const known = knownLines.get(volume);
+    if (known?.facts.every((one, at) => one === facts[at])) return known.line;
+    const line = format(path, volumeRow(node, path, origin));
+    knownLines.set(volume, { facts, line });
+    return line;
+  };
+  const pools = [...node.thinPools.keys()].map((path) => format(path, poolRow(node, path)));
+  return [...pools, ...lvsOn(node).map(lineOf)].join("");
 }
 
 const deviceOf = (path: string) => `${path.replaceAll("-", "--").replace("/", "-")}-tpool`;
