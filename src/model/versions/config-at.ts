@@ -4,10 +4,12 @@ import {
   allVolumesOf,
   type GuestVolume,
   hibernationKeys,
+  isReplicated,
   networkCardsOf,
   parseGuestConfig,
   type Settings,
   volumesOf,
+  withProperty,
 } from "../../pve/guests/config.ts";
 import { withOnlySettings, withSettings } from "../../pve/guests/edit-config.ts";
 import { metaWithUidOf, withMeta } from "../../pve/guests/uid.ts";
@@ -53,6 +55,7 @@ export function withStoredSettings(text: string, stored: string | undefined): st
  *
  * - the cards that both have, because their bridges and addresses fit the node on which the guest is now;
  * - the tags, which hold the owner's choices for tailmox;
+ * - "Skip replication" of each disk, which decides what crosses the link;
  * - "Start at boot", so that a guest that is meant to be off stays off;
  * - the uid, as in Proxmox's rollback;
  * - the keys in `adjusted`, which a failover has fitted to that node.
@@ -71,6 +74,12 @@ export function configAt(
     const value = now.settings.get(key);
     if (value === undefined) settings.delete(key);
     else settings.set(key, value);
+  }
+  for (const disk of volumesOf({ settings })) {
+    const later = volumesOf(now).find(({ volid, role }) => volid === disk.volid && role === disk.role);
+    if (!later || isReplicated(later) === isReplicated(disk)) continue;
+    const plain = withProperty(settings.get(disk.slot) ?? "", "replicate", undefined);
+    settings.set(disk.slot, isReplicated(later) ? plain : `${plain},replicate=0`);
   }
   const named = volumesOf({ settings }).map(({ volid }) => volid);
   const dropped = volumesOf(now).filter(

@@ -13,7 +13,7 @@ import { readFailovers } from "../records/failover-file.ts";
 import { freeTime, nameOf } from "../records/failovers.ts";
 import type { DataSwitch, RestoreSwitch } from "../records/switches.ts";
 import { settingsAt } from "./config-at.ts";
-import { untouchedKeys } from "./untouched.ts";
+import { readAdjustedKeys, untouchedKeys } from "./untouched.ts";
 import type { DiskVersion, VersionDisk, Versions } from "./version.ts";
 
 export interface PlannedSwitch<Change extends DataSwitch> {
@@ -84,11 +84,18 @@ export async function planSwitch(
   mustStart: boolean,
 ): Promise<PlannedSwitch<RestoreSwitch>> {
   assertHasDriver(point);
-  const named = { ...point, disks: point.disks.filter(({ setting }) => setting) };
+  const then = settingsAt(point.text, point.section);
+  // A disk that a failover has left behind returns with the failback, so its name must stay free.
+  const leftBehind = (await readAdjustedKeys(cluster.here, guest, guest.home)).filter(
+    (key) => !guest.settings.has(key) && point.disks.some(({ setting }) => setting?.slot === key),
+  );
+  const named = {
+    ...point,
+    disks: point.disks.filter(({ setting }) => setting && !leftBehind.includes(setting.slot)),
+  };
   const draft = await draftSwitch(cluster, found, named, guest.home);
   const isSwitched = (name: string | undefined) => draft.disks.some(({ volume }) => volume === name);
-  const then = settingsAt(point.text, point.section);
-  const untouched = untouchedKeys(guest, then, found.config, draft.disks);
+  const untouched = [...new Set([...untouchedKeys(guest, then, found.config, draft.disks), ...leftBehind])];
   const others = guest.disks.filter(({ slot }) => !untouched.includes(slot));
   const gaps = lackingDisks(
     point,
@@ -124,6 +131,11 @@ export async function planSwitch(
     ...untouched
       .filter((key) => !guest.settings.has(key))
       .map((key) => `${key} is not part of the point, and stays detached.`),
+    ...named.disks.flatMap(({ setting, volume }) =>
+      setting && isSwitched(volume) && !guest.disks.some(({ dataset }) => dataset === volume)
+        ? `${setting.slot} (${setting.volid}) is not attached to the guest now, and comes back with the point.`
+        : [],
+    ),
     ...gaps.lacking.map(({ slot, volid }) =>
       guest.disks.some((disk) => disk.volid === volid)
         ? `!! ${slot} keeps its present content, because the point does not have it.`

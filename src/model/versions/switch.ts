@@ -20,7 +20,6 @@ import { isThin } from "../../storage/volume-names.ts";
 import type { Cluster } from "../cluster.ts";
 import { driver } from "../disks/disks.ts";
 import { hasIndependentSnapshots, savedName } from "../disks/names.ts";
-import { isRecordOf, readAdjustments } from "../records/adjustments.ts";
 import { editFailovers } from "../records/failover-file.ts";
 import type { FormerState, SavedDisk } from "../records/failovers.ts";
 import { hasSavedData, isOpen, nameOf } from "../records/failovers.ts";
@@ -30,7 +29,7 @@ import { type DataSwitch, switchFailure, undoCommand, unswitchedOf } from "../re
 import { configAt, settingsAt, withLock, withoutVolumes, withStoredSettings } from "./config-at.ts";
 import { replicaName } from "./list.ts";
 import { findCorrections, readReplicas, withCorrections } from "./outdated.ts";
-import { untouchedKeys } from "./untouched.ts";
+import { readAdjustedKeys, untouchedKeys } from "./untouched.ts";
 
 export async function switchVersion(cluster: Cluster, node: PveNode, guest: GuestSetup, change: DataSwitch) {
   const text = await readPveFile(node, configPath(guest, node.name));
@@ -109,9 +108,7 @@ async function wantedConfig(
   const saved = source === undefined ? undefined : await readConfig(source);
   if (saved === undefined && point === undefined) return present;
   const now = { ...guest, ...parseGuestConfig(present) };
-  const adjusted = (await readAdjustments(node))
-    .filter((one) => isRecordOf(one, now) && one.node !== node.name)
-    .flatMap(({ adjustments }) => adjustments.flatMap(({ key, section }) => (section ? [] : key)));
+  const adjusted = await readAdjustedKeys(node, now, node.name);
   const at = (text: string, snapshot?: string) => {
     const untouched = untouchedKeys(now, settingsAt(text, snapshot), config, change.disks);
     return configAt(text, snapshot, present, [...adjusted, ...untouched]);

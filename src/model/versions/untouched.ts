@@ -1,5 +1,6 @@
 /** A restore of a guest on LVM-thin leaves alone what the guest's replica leaves out, because its points do not have that either. */
 
+import type { Reader } from "../../host/host.ts";
 import { type GuestVolume, type Settings, volumesOf } from "../../pve/guests/config.ts";
 import { withSettings } from "../../pve/guests/edit-config.ts";
 import { type GuestSetup, setupOf } from "../../pve/guests/guest.ts";
@@ -7,6 +8,7 @@ import { datasetIn, isThinGuest } from "../../pve/guests/storage.ts";
 import { jobsOf } from "../../pve/replication/jobs.ts";
 import { leftOutDisks, planProtection } from "../protection-plan/plan.ts";
 import type { PlanFacts } from "../protection-plan/types.ts";
+import { isRecordOf, readAdjustments } from "../records/adjustments.ts";
 
 type Guest = Pick<GuestSetup, "id" | "tool" | "home">;
 
@@ -23,6 +25,13 @@ export function outsidePoints({ id, tool, home }: Guest, settings: Settings, fac
   );
   const outside = first.filter((volid) => others.every((volids) => volids.includes(volid)));
   return volumesOf(guest).flatMap(({ slot, volid }) => (outside.includes(volid) ? slot : []));
+}
+
+/** The keys that a failover has fitted to the node that has the guest now. They stay so until the failback. */
+export async function readAdjustedKeys(here: Reader, guest: GuestSetup, node: string): Promise<string[]> {
+  return (await readAdjustments(here))
+    .filter((one) => isRecordOf(one, guest) && one.node !== node)
+    .flatMap(({ adjustments }) => adjustments.flatMap(({ key, section }) => (section ? [] : key)));
 }
 
 /**

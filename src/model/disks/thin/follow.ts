@@ -13,6 +13,7 @@ import { involves, isAmong } from "./layout.ts";
 import { type Pair, readSide, type Side } from "./pair.ts";
 import { assertListRoom, poolFor, roomIn } from "./room.ts";
 import { type SendOptions, sendVersion } from "./send.ts";
+import { hasSkippedDisk } from "./skipped.ts";
 import { lvOf, pruneVersions, type StoredVersion } from "./store.ts";
 
 /** Call this when `newest` is complete on both nodes. The source keeps the bases of its other targets. */
@@ -165,6 +166,7 @@ async function copyPoints(
   options: SendOptions,
 ): Promise<boolean> {
   for (const point of points.toReversed()) {
+    if (await hasSkippedDisk(from, point)) continue;
     try {
       const { store } = await readSide(to.node, point.guest);
       const pools = point.disks.flatMap(({ volume }) => poolFor(store, volume) ?? []);

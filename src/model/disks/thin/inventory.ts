@@ -36,10 +36,10 @@ export const listThinVolumes: Driver["list"] = async (cluster, names, ids) => {
 
 function listedIn(thin: ThinNode): Map<string, ListedVolume> {
   const versions = Map.groupBy(versionDisksIn(thin), ({ volume }) => volume);
-  // A guest's former node may have nothing but its points.
-  const left = [...Map.groupBy(versionsOn(thin), ({ guest }) => guest).values()]
-    .filter((own) => own.every(({ kind }) => kind === "point"))
-    .flatMap((own) => own.flatMap(({ disks }) => disks.map(({ volume }) => volume)));
+  // Points outlive a disk that the owner has removed, and a guest's former node may have nothing else.
+  const left = [...versions].flatMap(([volume, own]) =>
+    !isSaved(volume) && own.some(({ kind }) => kind === "point") ? volume : [],
+  );
   const listed = [...volumesIn(thin, left).values()].map((one): ListedVolume => {
     const snapshots = [
       ...(versions.get(one.name) ?? []),
