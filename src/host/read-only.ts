@@ -133,6 +133,7 @@ const READING: (readonly string[])[] = [
   ["zfs", "list"],
   ["zfs", "send", "-nP"],
   ["zpool", "list"],
+  ["zpool", "wait"],
   [PROGRAM, "--version"],
   [PROGRAM, "attach"],
   [PROGRAM, "config", "apply", "--compare"],

@@ -20,6 +20,7 @@ import { SNIPPETS_STATE } from "../records/snippets.ts";
 import { STORAGES_STATE } from "../records/storages.ts";
 import { RESTORING_STATE, SWITCHES_STATE } from "../records/switches.ts";
 import { TUNE_STATE } from "../records/tune.ts";
+import { KEPT_POINTS_STATE } from "../records/unusual-changes.ts";
 import { UPGRADE_STATE } from "../records/upgrade.ts";
 import type { Installed } from "./installed.ts";
 
@@ -203,6 +204,15 @@ export const CLUSTER_WIDE_FILES: readonly Installed[] = [
     removedBy: "`restore --delete`, and the pruning of points",
     leave: "delete",
     unversioned: "They are in Proxmox's format.",
+  },
+  {
+    names: ["/etc/pve/tailmox-kept-points.json"],
+    purpose: "The restore points on ZFS that are kept because their guests have changed unusually",
+    createdBy: "`tailmox-restore-points.service`",
+    leave: "delete",
+    undo: "delete",
+    state: KEPT_POINTS_STATE,
+    isShareable: true,
   },
   {
     names: ["/etc/pve/tailmox-network.json"],

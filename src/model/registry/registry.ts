@@ -21,6 +21,7 @@ import { POINTS_STATE } from "../records/restore-points.ts";
 import { SET_ASIDE_STATE } from "../records/set-aside.ts";
 import { SITE_DETECTION_STATE } from "../records/settings.ts";
 import { THIN_POOLS_STATE } from "../records/thin-pools.ts";
+import { DAILY_CHANGES_STATE } from "../records/unusual-changes.ts";
 import { APT_KEYRING, APT_SOURCES, SENT_PACKAGE, TRIAL_STATE } from "../records/upgrade.ts";
 import { WEB_STATE } from "../records/web.ts";
 import { CLUSTER_WIDE_FILES } from "./cluster-files.ts";
@@ -305,6 +306,15 @@ export const FILES: readonly Installed[] = [
     createdBy: "`tailmox-config.service` and `tailmox-restore-points.service`",
     removedBy: "`tailmox-config.service` once the setting is off, or a reboot",
     state: POINTS_STATE,
+    isShareable: true,
+  },
+  {
+    names: ["/var/lib/tailmox/daily-changes.json"],
+    purpose: "How much each guest on ZFS has changed on the last 14 days",
+    createdBy: "`tailmox-restore-points.service`",
+    leave: "delete",
+    undo: "delete",
+    state: DAILY_CHANGES_STATE,
     isShareable: true,
   },
   {

@@ -24,29 +24,33 @@ export const SPACE_PROBE = {
   seconds: 6,
 } as const satisfies Probe;
 
-/** Parses the output of SPACE_PROBE. The keys are the datasets that hold volumes of guests. */
-export function parseSpace(text: string): Map<string, PoolSpace> {
+/** Parses the output of SPACE_PROBE. The keys are `parents`, or else the datasets that hold volumes of guests. */
+export function parseSpace(text: string, parents?: readonly string[]): Map<string, PoolSpace> {
   const all = new Map(
     [...text.matchAll(unix(/^([\w.:/ -]+)\t(\d+)\t(\d+)$/gm))].map(([, name = "", used, free]) => [
       name,
       { name, freeBytes: Number(free), totalBytes: Number(used) + Number(free) },
     ]),
   );
-  const volumes = [...all.keys()].filter(parseVolume);
+  const volumes = Map.groupBy([...all.keys()].filter(parseVolume), dirname);
   const spaces = new Map<string, PoolSpace>();
-  for (const [parent, own] of Map.groupBy(volumes, dirname)) {
-    const dataset = all.get(parent);
+  for (const parent of parents ?? volumes.keys()) {
+    const [dataset, own = []] = [all.get(parent), volumes.get(parent)];
     if (!dataset) continue;
     // The rows are not read at one instant, so a busy pool's figures differ a little without any quota.
-    const limiting = parent
-      .split("/")
-      .map((_, depth, parts) => all.get(parts.slice(0, depth + 1).join("/")))
+    const limiting = lineOf(parent)
+      .map((name) => all.get(name))
       .find((one) => one && one.freeBytes <= 1.05 * dataset.freeBytes + SNAPSHOT_BYTES);
     const guests = own.flatMap((name) => parseVolume(name)?.guest ?? []);
     const fullVolumes = own.filter((name) => (all.get(name)?.freeBytes ?? 0) < SNAPSHOT_BYTES);
     spaces.set(parent, { ...(limiting ?? dataset), freeBytes: dataset.freeBytes, guests, fullVolumes });
   }
   return spaces;
+}
+
+/** The datasets from the pool down to this one. */
+export function lineOf(dataset: string): string[] {
+  return dataset.split("/").map((_, depth, parts) => parts.slice(0, depth + 1).join("/"));
 }
 
 export const VOLUME_PROBES = {

@@ -163,9 +163,10 @@ function list(node: SimNode, args: readonly string[]): string {
       ([name]) => name === operand || (isRecursive && dirname(name) === operand),
     );
     if (!isParent && volumes.length === 0) missing.push(`cannot open '${operand}': dataset does not exist`);
-    if (options.get("t")?.[0] === "snapshot")
+    const types = options.get("t")?.[0];
+    if (types === "snapshot" || types === "all")
       rows.push(...volumes.flatMap(([name, volume]) => snapshotRows(node, name, volume)));
-    else
+    if (types !== "snapshot")
       rows.push(
         ...(isParent ? [{ name: operand, ...SPACE, available, used }] : []),
         ...volumes.map(([name, volume]) => ({
@@ -195,7 +196,10 @@ function writtenAfter(previous: Snapshot | undefined, one: Stored & Pick<Volume,
 
 function writtenSince(node: SimNode, path: string, property: string): number | undefined {
   const volume = node.volumes.get(path.split("@")[0] ?? "");
-  const since = volume?.snapshots.find(({ name }) => property === `written@${name}`);
+  const isOrigin = volume?.origin && property === `written@${pathOf(node, volume.origin)}`;
+  const since = isOrigin
+    ? volume.origin
+    : volume?.snapshots.find(({ name }) => property === `written@${name}`);
   return since && writtenAfter(since, path.includes("@") ? snapshotOn(node, path) : volumeOn(node, path));
 }
 
@@ -341,6 +345,7 @@ export const programs: Record<string, Program> = {
       node.zfsPools.set(pool, { totalBytes: 750 * 2 ** 30, otherBytes: 0 });
       return "";
     }
+    if (args[0] === "wait") return "";
     if (args[0] !== "list") return undefined;
     if (args.length === 2 && !args[1]?.startsWith("-") && !pools.includes(args[1] ?? ""))
       throw new Exit(`cannot open '${args[1]}': no such pool`);

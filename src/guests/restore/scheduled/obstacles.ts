@@ -5,6 +5,7 @@ import { findHindrance } from "../../../model/activity/read.ts";
 import type { Cluster } from "../../../model/cluster.ts";
 import { driver } from "../../../model/disks/disks.ts";
 import { replicatedVolumes } from "../../../model/disks/names.ts";
+import { REPLICATION_S } from "../../../model/disks/zfs/room.ts";
 import { isLow, poolTitle, snapshotNeeds } from "../../../model/storages/space.ts";
 import type { GuestSetup } from "../../../pve/guests/guest.ts";
 import { jobsOf } from "../../../pve/replication/jobs.ts";
@@ -12,9 +13,6 @@ import type { PoolSpace } from "../../../storage/pool.ts";
 
 export const BACKUP_RUNS = "a backup is running";
 export const IS_BUSY = "it is being replicated or migrated";
-
-/** Most replication runs end within this time, and they often begin just before a point is due. */
-const REPLICATION_S = 30;
 
 export async function guestObstacle(cluster: Cluster, guest: GuestSetup): Promise<string | undefined> {
   const busy = await findHindrance(await cluster.config(), "points", guest);

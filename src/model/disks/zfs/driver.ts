@@ -12,6 +12,7 @@ import { readWaiting, renameVolume } from "./in-place.ts";
 import { listVolumesOf, readPools } from "./list.ts";
 import { clearSnapshot, obstructs, zfsPoints } from "./points.ts";
 import { readReplica, renumber, replicaReader } from "./replicas.ts";
+import { makeRoom, planRoom } from "./room.ts";
 import { saveChanges, turnIntoReplica } from "./save.ts";
 import { endTransfers } from "./send.ts";
 import { advanceSync } from "./sync/advance.ts";
@@ -74,6 +75,9 @@ export const onlyOnZfs = {
   /** Whether `tidy` has work, which has had to wait for all replicas. */
   isUntidy: async (...args: Parameters<typeof readyTwins>) => (await readyTwins(...args)).length > 0,
   tidy: swapTwins,
+  // Both nodes have the same points, which give way together.
+  planRoom,
+  makeRoom,
   // Saving data needs space, a volume can reserve it, and listing a pool is slow.
   readWaiting,
   reserve: reserveSpace,

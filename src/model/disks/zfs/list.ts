@@ -2,13 +2,13 @@
 
 import type { Reader } from "../../../host/host.ts";
 import { otherPoolsOf } from "../../../pve/guests/storage.ts";
-import { storageFailure } from "../../../storage/command.ts";
+import { lacksOnlyDatasets, storageFailure } from "../../../storage/command.ts";
 import type { PoolSpace } from "../../../storage/pool.ts";
 import { snapshotsAfter } from "../../../storage/zfs/compare.ts";
 import type { Datasets, Snapshot } from "../../../storage/zfs/datasets.ts";
 import { isInUse, readSnapshotUses } from "../../../storage/zfs/dependents.ts";
 import { ORIGIN_PREFIX, pointName, runTime } from "../../../storage/zfs/names.ts";
-import { parseSpace, SPACE_PROBE } from "../../../storage/zfs/probes.ts";
+import { lineOf, parseSpace, SPACE_PROBE } from "../../../storage/zfs/probes.ts";
 import type { DiskSnapshot, Driver, ListedVolume, UsedSnapshot } from "../driver.ts";
 import { readNodes } from "../driver.ts";
 import { volumeOf } from "../names.ts";
@@ -72,4 +72,13 @@ export async function readPools(node: Reader): Promise<Map<string, PoolSpace>> {
   const result = await node.run(SPACE_PROBE.argv, { timeoutMs: 60_000 });
   if (result.exitCode !== 0) throw storageFailure(node.name, SPACE_PROBE.argv, result);
   return parseSpace(result.stdout);
+}
+
+/** The pools of those of these storages' datasets that exist. It reads no volume, so it names no guests. */
+export async function readPoolsOf(node: Reader, parents: readonly string[]): Promise<Map<string, PoolSpace>> {
+  if (parents.length === 0) return new Map();
+  const argv = [...SPACE_PROBE.argv, "--", ...new Set(parents.flatMap(lineOf))] as const;
+  const result = await node.run(argv, { timeoutMs: 60_000 });
+  if (result.exitCode !== 0 && !lacksOnlyDatasets(result)) throw storageFailure(node.name, argv, result);
+  return parseSpace(result.stdout, parents);
 }

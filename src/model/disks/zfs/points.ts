@@ -13,12 +13,12 @@ import { parseVolume, poolOf, withoutThin } from "../../../storage/volume-names.
 import { isInUse, readSnapshotUses } from "../../../storage/zfs/dependents.ts";
 import { jobPrefix, ORIGIN_PREFIX, originSnapshot, pointSnapshot } from "../../../storage/zfs/names.ts";
 import type { Cluster } from "../../cluster.ts";
-import { isLow } from "../../storages/space.ts";
+import { shortageOf } from "../../space/decide.ts";
 import type { DiskSnapshot, Driver, UsedSnapshot } from "../driver.ts";
 import { pointOf } from "../driver.ts";
 import { replicatedVolumes } from "../names.ts";
 import { isTwin } from "./lineage.ts";
-import { readPools, readSnapshots } from "./list.ts";
+import { readPoolsOf, readSnapshots } from "./list.ts";
 import { isAwaitedTwin } from "./twins.ts";
 
 export const zfsPoints: Pick<Driver, "snapshots" | "takePoint" | "deleteSnapshot" | "neededSnapshots"> = {
@@ -62,14 +62,24 @@ async function neededBy(
   job: ReplicationJob,
   count: number | undefined,
 ) {
-  const byDataset = Map.groupBy(all, ({ volume }) => volume);
-  const datasets = [...byDataset.keys()];
+  const datasets = [...new Set(all.map(({ volume }) => volume))];
   const isOnline = await cluster.isOnline(job.target);
   const there = isOnline ? await readSnapshots(await cluster.node(job.target), datasets) : undefined;
   const isUrgent =
-    !there && (count === undefined || (await hasLowPool(await cluster.node(guest.home), datasets)));
+    !there && (count === undefined || (await hasShortPool(await cluster.node(guest.home), datasets)));
+  return neededAmong(guest, all, job, there, { count, isUrgent });
+}
+
+/** `there` has the replica's snapshots, unless its node cannot be asked. */
+export function neededAmong(
+  guest: GuestSetup,
+  all: readonly UsedSnapshot[],
+  job: ReplicationJob,
+  there: readonly UsedSnapshot[] | undefined,
+  { count, isUrgent }: { readonly count?: number | undefined; readonly isUrgent: boolean },
+): UsedSnapshot[] {
   const copyOf = ({ guid }: DiskSnapshot) => there?.find((one) => one.guid === guid);
-  return [...byDataset].flatMap(([dataset, own]) => {
+  return [...Map.groupBy(all, ({ volume }) => volume)].flatMap(([dataset, own]) => {
     const lastRun = own.findLastIndex(({ name }) => name.startsWith(jobPrefix(job.id)));
     const lacksRun = lastRun < 0 && replicatedVolumes(guest).includes(dataset);
     // Proxmox then refuses to delete the snapshots that it lists, because the job's next run may build on one.
@@ -88,9 +98,9 @@ async function neededBy(
   });
 }
 
-async function hasLowPool(node: Reader, datasets: readonly string[]): Promise<boolean> {
-  const spaces = await readPools(node);
-  return datasets.flatMap((one) => spaces.get(dirname(one)) ?? []).some((one) => isLow(one));
+async function hasShortPool(node: Reader, datasets: readonly string[]): Promise<boolean> {
+  const pools = await readPoolsOf(node, datasets.map(dirname));
+  return [...pools.values()].some((pool) => shortageOf(pool, { purpose: "history" }));
 }
 
 /**
