@@ -11,6 +11,7 @@ import { simulateLinks } from "./programs/links.ts";
 import { serveDashboards } from "./programs/monitor.ts";
 import { type Simulator, simulate } from "./simulator.ts";
 import { DEFAULT_POOL, thinPoolOn, usageOf } from "./thin-pools.ts";
+import type { SimNode } from "./world.ts";
 
 /* Two hosts whose pools are well filled, and whose guests overwrite their data. See docs/contributing.md#space-and-time. */
 
@@ -40,11 +41,8 @@ export function livedInPair<T>(options: PairOptions, story: (sim: Simulator) => 
     using _mail = spyOn(notify, "mailToRoot").mockReturnValue({ name: "mail", send: async () => undefined });
     serveDashboards(sim);
     simulateLinks(sim, { only: /^(?:tc|measure|cat -- \/sys|systemctl|corosync-cmap|sysctl)/ });
-    for (const [index, node] of sim.nodes.entries()) {
-      const totalBytes = [poolBytes, poolBytes].flat()[index] ?? 0;
-      if (storage === "zfs") node.zfsPools.set("rpool", { totalBytes, otherBytes: 0 });
-      else thinPoolOn(node).dataBytes = totalBytes;
-    }
+    for (const [index, node] of sim.nodes.entries())
+      setPoolSize(node, [poolBytes, poolBytes].flat()[index] ?? 0);
     for (const [index, bytes] of guests.entries()) await addLivedInGuest(sim, String(100 + index), bytes);
     const schedule = syncMinutes < 60 ? `*/${syncMinutes}` : `*/${syncMinutes / 60}:00`;
     const sites = { "site.pve1": "home", "site.pve2": "parents" };
@@ -97,7 +95,12 @@ export function passDays(
 /** The alerts so far, each with its title in the first line. Messages about the end of a problem are left out. */
 export const alertsOf = (sim: Simulator): string[] => [...routineOf(sim).alerts];
 
-const poolOf = (sim: Simulator, name: string) => (sim.node(name).hasZfsPool ? "rpool" : DEFAULT_POOL);
+export function setPoolSize(node: SimNode, totalBytes: number): void {
+  if (node.hasZfsPool) node.zfsPools.set("rpool", { totalBytes, otherBytes: 0 });
+  else thinPoolOn(node).dataBytes = totalBytes;
+}
+
+export const poolRecordOf = (node: SimNode) => node.recordOf(node.hasZfsPool ? "rpool" : DEFAULT_POOL);
 
 /** From 0 to 1. */
 export function fillOfPool(sim: Simulator, name: string): number {
@@ -107,12 +110,11 @@ export function fillOfPool(sim: Simulator, name: string): number {
 
 /** It is 1 if a write has ever failed there. */
 export function peakFill(sim: Simulator, name: string): number {
-  return Math.max(fillOfPool(sim, name), sim.node(name).recordOf(poolOf(sim, name)).peak);
+  return Math.max(fillOfPool(sim, name), poolRecordOf(sim.node(name)).peak);
 }
 
 /** The number of blocks that guests could not write. */
-export const failedWrites = (sim: Simulator, name: string) =>
-  sim.node(name).recordOf(poolOf(sim, name)).failedWrites;
+export const failedWrites = (sim: Simulator, name: string) => poolRecordOf(sim.node(name)).failedWrites;
 
 /** What the node has sent since the beginning, in syncs and migrations. */
 export function sentBytes(sim: Simulator, name: string): number {

@@ -27,14 +27,20 @@ interface Dice {
 const dice = new WeakMap<World, Dice>();
 
 /** Returns the same random blocks in each run of a test. */
-function pickBlocks(world: World, key: string, { data }: Volume, share: number, within: number): Change[] {
+function pickBlocks(
+  world: World,
+  key: string,
+  { data }: Volume,
+  share: number,
+  { from = 0, within = 1 } = {},
+): Change[] {
   const state = dice.get(world) ?? { rolls: 0, owed: new Map<string, number>() };
   dice.set(world, state);
   const all = [...data.entries()].filter(([, write]) => isBlock(write));
   const wanted = share * all.length + (state.owed.get(key) ?? 0);
   const count = Math.floor(wanted + 1e-9);
   state.owed.set(key, wanted - count);
-  const left = all.slice(0, Math.ceil(within * all.length));
+  const left = all.slice(Math.floor(from * all.length), Math.ceil(within * all.length));
   const roll = () => Bun.hash.xxHash32(String(++state.rolls)) % left.length;
   return Array.from({ length: Math.min(count, left.length) }).flatMap(() => left.splice(roll(), 1));
 }
@@ -68,12 +74,17 @@ function onDisks(world: World, id: string, changesOf: (disk: Volume, index: numb
 }
 
 /**
- * The guest rewrites this share of its data, wherever it runs, and only in the first `within` of it. No time passes, so
+ * The guest rewrites this share of its data, wherever it runs, but only between the shares `from` and `within`. No time passes, so
  * no service can react meanwhile. Returns false if a write has failed.
  */
-export function overwrite(world: World, id: string, share: number, { within = 1 } = {}): boolean {
+export function overwrite(
+  world: World,
+  id: string,
+  share: number,
+  range: { from?: number; within?: number } = {},
+): boolean {
   return onDisks(world, id, (disk, index) =>
-    pickBlocks(world, `overwrite ${id} ${index}`, disk, share, within).map(([at, old]) => [
+    pickBlocks(world, `overwrite ${id} ${index}`, disk, share, range).map(([at, old]) => [
       at,
       newContent(world, bytesOfWrite(old)),
     ]),
@@ -83,7 +94,7 @@ export function overwrite(world: World, id: string, share: number, { within = 1 
 /** The guest deletes and trims this share of its data. */
 export function discard(world: World, id: string, share: number): void {
   onDisks(world, id, (disk, index) =>
-    pickBlocks(world, `discard ${id} ${index}`, disk, share, 1).map(([at]) => [at, HOLE]),
+    pickBlocks(world, `discard ${id} ${index}`, disk, share).map(([at]) => [at, HOLE]),
   );
 }
 

@@ -11,6 +11,7 @@ import { formatState } from "../../src/host/state-file.ts";
 import type { Ask, Ui } from "../../src/host/ui.ts";
 import { DROP_IN_FILES } from "../../src/membership/steps/corosync-drop-in.ts";
 import { type Cluster, openCluster } from "../../src/model/cluster.ts";
+import { blocksOfData } from "./guest-writes.ts";
 // `cluster.inspect` loads this on demand, and the virtual clock does not wait for a module to be read.
 import "../../src/model/inspection/inspect.ts";
 import { protectionPart } from "../../src/model/parts/protection.ts";
@@ -84,6 +85,8 @@ export interface GuestSpec {
   readonly kind?: "vm" | "ct";
   /** The storage of each disk. The default is one disk on local-zfs, or on local-lvm if the node has no ZFS pool. */
   readonly disks?: readonly string[];
+  /** Its disks have this much data together, which guest-writes.ts can overwrite. */
+  readonly bytes?: number | undefined;
   /** The default is true. "Start at boot" is set in any case. */
   readonly running?: boolean;
   readonly ha?: boolean;
@@ -247,9 +250,12 @@ export class Simulator extends World {
     const disks = spec.disks ?? [node.hasZfsPool ? "local-zfs" : "local-lvm"];
     const lines = disks.map((storage, index) => {
       const name = `${kind === "vm" || isOnThin(node, storage) ? "vm" : "subvol"}-${id}-disk-${index}`;
-      allocate(node, `${storage}:${name}`, { data: ["empty"], snapshots: [] });
+      const bytes = (spec.bytes ?? 0) / disks.length;
+      const size = `size=${Math.ceil(bytes / 0.75 / 2 ** 30) || 1}G`;
+      const data = [...(bytes > 0 ? blocksOfData(this, bytes) : []), "empty"];
+      allocate(node, `${storage}:${name}`, { data, snapshots: [] }, size);
       const slot = kind === "vm" ? `scsi${index}` : index === 0 ? "rootfs" : `mp${index}`;
-      return `${slot}: ${storage}:${name},size=1G\n`;
+      return `${slot}: ${storage}:${name},${size}\n`;
     });
     if (spec.address) {
       lines.push(cardLine(id, kind));

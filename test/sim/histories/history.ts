@@ -106,6 +106,8 @@ export const REPAIRS = [
   "roll back a root",
   "restore config.db",
 ] as const;
+/** These occur only in histories with `churn`. */
+export const CHURN = ["days pass", "guests rewrite"] as const;
 export const GUESTS = ["vm", "ct", "two disks", "ha", "shared", "unreplicated disk", "backup only"] as const;
 
 export type Failure = (typeof FAILURES)[number];
@@ -114,11 +116,21 @@ export type Upkeep = (typeof UPKEEP)[number];
 export type BeforeBoot = (typeof BEFORE_BOOT)[number];
 export type Everyday = (typeof EVERYDAY)[number];
 export type Repair = (typeof REPAIRS)[number];
+export type Churn = (typeof CHURN)[number];
 export type Command = (typeof COMMANDS)[number];
 
 /** The numbers select among the nodes and guests that make sense for the event at that moment. */
 export interface Event {
-  readonly kind: Failure | ByHand | Upkeep | BeforeBoot | Everyday | Repair | Command | "an hour passes";
+  readonly kind:
+    | Failure
+    | ByHand
+    | Upkeep
+    | BeforeBoot
+    | Everyday
+    | Repair
+    | Churn
+    | Command
+    | "an hour passes";
   readonly node: number;
   readonly other: number;
   readonly guest: number;
@@ -162,6 +174,17 @@ export interface History {
   readonly startMode?: StartMode | undefined;
   /** Restore points are scheduled (points.ts). */
   readonly points?: boolean | undefined;
+  /** The guests have real sizes, and overwrite their data (space.ts). */
+  readonly churn?:
+    | {
+        /** The share of a pool that all guests take together. */
+        readonly fill: number;
+        /** The share of its data that each guest overwrites in a day. */
+        readonly daily: number;
+        /** The owner deletes saved data when an alert asks for that. */
+        readonly heeds?: boolean;
+      }
+    | undefined;
   /** Where `doctor` offers a choice, the owner takes what /etc/pve says, and not discarded changes or a stray instance. */
   readonly dismisses?: boolean | undefined;
   readonly slowStartS?: number | undefined;

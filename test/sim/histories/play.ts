@@ -14,6 +14,7 @@ import { cause, endFailures } from "./failures.ts";
 import {
   BEFORE_BOOT,
   BY_HAND,
+  CHURN,
   COMMANDS,
   type Command,
   EVERYDAY,
@@ -30,6 +31,7 @@ import { lockedBySnapshot, passAnHour, prunings } from "./points.ts";
 import { doRepair } from "./repairs.ts";
 import { postponeTests } from "./settings.ts";
 import { layoutOf, type Setup, setUp } from "./setup.ts";
+import { doChurn } from "./space.ts";
 import { startTimers } from "./timer.ts";
 import { doUpkeep } from "./upkeep.ts";
 
@@ -70,6 +72,7 @@ async function playEvents(setup: Setup, events: readonly Event[], { outcomes }: 
     if (isAmong(REPAIRS, kind)) outcomes.push({ what: kind, end: await doRepair(setup, kind, event) });
     if (isAmong(UPKEEP, kind)) await doUpkeep(setup, kind, event);
     if (isAmong(BEFORE_BOOT, kind)) doBeforeBoot(setup, kind, event);
+    if (isAmong(CHURN, kind)) await doChurn(setup, kind, event);
     if (kind === "an hour passes") await passAnHour(sim);
     if (isAmong(COMMANDS, kind)) {
       await running;
@@ -87,6 +90,7 @@ async function playEvents(setup: Setup, events: readonly Event[], { outcomes }: 
     await sim.wait(event.seconds * 1_000);
     setup.boots?.check();
     setup.thin?.check();
+    setup.space?.check();
     invariants.check();
   }
   invariants.write();
@@ -147,6 +151,7 @@ async function finish(setup: Setup, { outcomes }: Played, stopTimers?: () => voi
     setup.ids.filter((id) => !invariants.givenUp.has(id)),
     () => diagnose(setup),
   );
+  setup.space?.check();
   await assertNoLostPause(sim);
   await setup.thin?.assertNoLeftovers();
   const locked = setup.history.points && lockedBySnapshot(sim);

@@ -15,9 +15,9 @@ import { runStep } from "./timer.ts";
 
 /* Restore points in the random histories. That no write is lost is checked by invariants.ts, as for every command. */
 
-/** The retention is so short that the third point prunes the first. */
-export async function preparePoints(sim: Simulator): Promise<void> {
-  const settings = { "restore-points": "keep-hourly=2" };
+/** The usual retention is so short that the third point prunes the first. */
+export async function preparePoints(sim: Simulator, retention = "keep-hourly=2"): Promise<void> {
+  const settings = { "restore-points": retention };
   sim.node("pve1").write(SETTINGS_STATE.path, formatState(SETTINGS_STATE, { settings }));
   await passAnHour(sim);
 }

@@ -28,9 +28,12 @@ export const TASKS = { every: 13, first: 403 };
 export const REPAIRED = { every: 4, first: 1044 };
 /** From this seed on, every cluster has two nodes and a primary site. */
 export const FIRST_WITH_PRIMARY = 100_000;
+/** From this seed on, the guests have real sizes and overwrite their data. */
+export const FIRST_WITH_CHURN = 1_000_000;
 
 /** A seed names the same history for as long as this file and the lists in history.ts stay the same. */
 export function historyOf(seed: number): History {
+  if (seed >= FIRST_WITH_CHURN) return sample(historyWithChurn, seed);
   if (seed < FIRST_WITH_PRIMARY) return draw(seed);
   // The guests begin on pve1.
   return { ...draw(seed), nodes: 2, qdevice: undefined, primary: seed % 5 === 1 ? "pve2" : "pve1" };
@@ -41,20 +44,21 @@ function draw(seed: number): History {
   const plain = seed >= REPAIRED.first && seed % REPAIRED.every === 0 ? withRepairs(usual) : usual;
   const other = seed >= POINTS.first && seed % POINTS.every === 0 ? historyWithPoints : plain;
   const hasTasks = seed >= TASKS.first && seed % TASKS.every === 0 && seed % POINTS.every !== 0;
-  const [drawn] = fc.sample(
+  const drawn = sample(
     hasTasks ? withTasks(usual) : seed % BOOTS_EVERY === 0 ? withBoots(usual) : other,
-    {
-      seed: Bun.hash.crc32(String(seed)),
-      numRuns: 1,
-      unbiased: true,
-    },
+    seed,
   );
-  if (!drawn) throw new Error("fast-check has drawn no history");
   if (seed % NETWORK_EVERY !== 0) return drawn;
   // The simulated join knows no network devices.
   const events = eventsOf(drawn).filter(({ kind }) => kind !== "up" && kind !== "reinstall");
   const guests = drawn.guests.map(({ isRouter: _, ...guest }) => guest);
   return { ...drawn, guests, events, network: seed % 2 === 0 ? "equal subnets" : "different subnets" };
+}
+
+function sample(histories: fc.Arbitrary<History>, seed: number): History {
+  const [drawn] = fc.sample(histories, { seed: Bun.hash.crc32(String(seed)), numRuns: 1, unbiased: true });
+  if (!drawn) throw new Error("fast-check has drawn no history");
+  return drawn;
 }
 
 function eventOf(...kinds: readonly Event["kind"][]): fc.Arbitrary<Event> {
@@ -287,6 +291,46 @@ const historyWithPoints: fc.Arbitrary<History> = fc.record({
   points: fc.constant(true),
   events: eventsFrom(POINT_EPISODES),
 });
+
+const days = eventOf("days pass");
+const rewrite = eventOf("guests rewrite");
+const use = fc.oneof(days, rewrite);
+/** It never runs in the background, because a day takes only a minute here. */
+const whole = (...kinds: readonly Event["kind"][]) =>
+  aimed(...kinds).map((one) => ({ ...one, run: one.run === "background" ? ("wait" as const) : one.run }));
+/** The replicas are on the last node, which 5 selects among two and among three. */
+const awayFails = eventOf("crash").map((one) => ({ ...one, node: ANY, other: 5 }));
+const comeBack = [eventOf("boot"), eventOf("wait"), eventOf("run jobs")];
+const CHURN_EPISODES: typeof EPISODES = [
+  [2, days, use],
+  [4, use, powerFailure, whole("failover"), use, ...comeBack, whole("failback"), use],
+  [1, days, powerFailure, whole("failover --from"), ...comeBack, whole("failback", "failback --undo"), use],
+  [3, days, rewrite, whole("restore"), use, whole("restore", "restore --delete", "follow doctor")],
+  [2, awayFails, use, ...comeBack, days],
+  [1, eventOf("partition"), use, heal, days],
+  [2, use, whole("migrate", "failover --test", "replicate --remove"), use, whole("migrate", "replicate")],
+];
+
+const historyWithChurn: fc.Arbitrary<History> = fc
+  .record({
+    nodes: fc.constantFrom(2, 2, 2, 3),
+    qdevice: fc.constantFrom(undefined, "elsewhere"),
+    points: fc.constant(true),
+    churn: fc.record({
+      fill: fc.constantFrom(0.5, 0.65, 0.7, 0.7, 0.8),
+      daily: fc.constantFrom(0.01, 0.02, 0.02, 0.04),
+      heeds: fc.boolean(),
+    }),
+    guests: fc.array(
+      fc.record({ kind: fc.constantFrom("vm", "ct", "two disks"), replicas: fc.constant(1) }),
+      {
+        minLength: 1,
+        maxLength: 3,
+      },
+    ),
+    events: eventsFrom(CHURN_EPISODES, 2),
+  })
+  .map((drawn) => ({ ...drawn, primary: drawn.nodes === 2 && !drawn.qdevice ? "pve1" : undefined }));
 
 const taggedGuest = fc.record({
   kind: fc.constantFrom("vm", "ct", ...GUESTS),

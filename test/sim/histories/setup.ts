@@ -13,8 +13,11 @@ import { Invariants } from "./invariants.ts";
 import { NetworkInvariants } from "./network-invariants.ts";
 import { preparePoints } from "./points.ts";
 import { prepareSettings } from "./settings.ts";
+import { bytesOfGuest, SpaceInvariants, sizePools } from "./space.ts";
 import { StepInvariants } from "./step-invariants.ts";
 import { ThinInvariants } from "./thin-invariants.ts";
+
+const DEFAULT_RETENTION = "keep-daily=7,keep-weekly=4";
 
 /** The cluster on which a history is played. */
 export interface Setup {
@@ -25,6 +28,7 @@ export interface Setup {
   readonly step: StepInvariants | undefined;
   readonly invariants: Invariants;
   readonly thin: ThinInvariants | undefined;
+  readonly space: SpaceInvariants | undefined;
   readonly boots: BootInvariants | undefined;
   readonly network: NetworkInvariants | undefined;
   /** `remove` is permanent, so these nodes never boot again. */
@@ -60,17 +64,20 @@ export async function setUp(sim: Simulator, history: History): Promise<Setup> {
   if (hasTasks) slowStorages.add(sim);
   if (hasTasks || guests.some(({ kind }) => kind === "backup only")) addBackupStorage(sim);
   const ids = guests.map((_, index) => String(100 + index));
-  for (const [index, guest] of guests.entries()) await addGuest(sim, String(100 + index), guest);
+  if (history.churn) sizePools(sim);
+  for (const [index, guest] of guests.entries())
+    await addGuest(sim, String(100 + index), guest, bytesOfGuest(history, index));
   const network = history.network && (await enableNetwork(sim, ids));
   if (hasTasks) for (const id of ids) backUp(sim, id);
   const step = history.settings && new StepInvariants(sim);
   if (history.settings) await prepareSettings(sim, history.settings);
   if (history.startMode) await prepareBoots(sim, history);
-  if (history.points) await preparePoints(sim);
+  if (history.points) await preparePoints(sim, history.churn && DEFAULT_RETENTION);
   const invariants = new Invariants(sim, ids);
   const boots = history.startMode && new BootInvariants(sim, ids, invariants);
   const thin = history.storage && new ThinInvariants(sim, () => invariants.write());
-  return { sim, history, ids, step, thin, network, invariants, boots, removed: new Set() };
+  const space = history.churn && new SpaceInvariants(sim);
+  return { sim, history, ids, step, thin, space, network, invariants, boots, removed: new Set() };
 }
 
 async function enableNetwork(sim: Simulator, ids: readonly string[]): Promise<NetworkInvariants> {
@@ -80,7 +87,12 @@ async function enableNetwork(sim: Simulator, ids: readonly string[]): Promise<Ne
   return invariants;
 }
 
-async function addGuest(sim: Simulator, id: string, { kind, replicas }: History["guests"][number]) {
+async function addGuest(
+  sim: Simulator,
+  id: string,
+  { kind, replicas }: History["guests"][number],
+  bytes?: number,
+) {
   if (kind === "backup only") {
     await addThinGuest(sim, id);
     return backUp(sim, id);
@@ -100,6 +112,7 @@ async function addGuest(sim: Simulator, id: string, { kind, replicas }: History[
     ha: kind === "ha",
     replicas: kind === "shared" ? [] : others.slice(0, kind === "ha" ? Math.max(1, replicas) : replicas),
     schedule: "*/5",
+    bytes,
     config: isPartial ? `scsi1: ${local}:vm-${id}-disk-1,replicate=0,size=1G\n` : "",
   });
 }
