@@ -87,7 +87,7 @@ export async function doChurn(setup: Setup, kind: Churn, { guest, node, other }:
   }
   const writers = node % 2 === 0 ? ids : [pick(ids, guest) ?? ""];
   const share = pick([0.28, 0.1, 0.6, 1], other) ?? 0;
-  sim.log.push(`-- ${writers.join(" and ")} rewrite ${100 * share} % of their data`);
+  sim.log.push(`-- ${writers.join(" and ")} rewrite ${Math.round(100 * share)} % of their data`);
   const steps = Math.ceil((share * fill) / STEP);
   for (let step = 1; step <= steps; step++) {
     const [from, within] = [(share * (step - 1)) / steps, (share * step) / steps];
