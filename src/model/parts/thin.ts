@@ -10,9 +10,6 @@ import { THIN_UNIT } from "../records/thin-pools.ts";
 import { percentOf } from "../space/limits.ts";
 import type { RequestedPart } from "./part.ts";
 
-/** The used shares of a thin pool's data or metadata at which tailmox alerts, adds nothing more, and deletes its copies. */
-export const THIN_LIMITS = { alert: 0.8, refuse: 0.9, giveUp: 0.95 } as const;
-
 export const GIVE_UP_NOTE =
   `A full thin pool stops its guests. From ${percentOf("history")} %, tailmox deletes older restore points. ` +
   `At ${percentOf("sync")} %, syncs into the pool wait, and a pool in which guests run gives up its points. ` +

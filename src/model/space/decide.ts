@@ -40,6 +40,8 @@ interface Rule {
   readonly level: Level;
   readonly list?: number;
   readonly displaces: readonly Rank[];
+  /** The newest points of the claim's own guest count as spare. */
+  readonly replacesOwn?: boolean;
 }
 
 const POINTS = ["spare", "recent"] as const;
@@ -52,16 +54,16 @@ const RULES = {
   emergency: { level: "guests", displaces: ["transfer", ...POINTS, "kept", "disputed", "base", "replica"] },
   /** A point that the upkeep would delete at once is not worth sending. */
   "old point": { level: "history", list: LIST_LIMITS.history, displaces: [] },
-  "new point": { level: "unusual", list: LIST_LIMITS.point, displaces: [] },
+  "new point": { level: "unusual", list: LIST_LIMITS.point, displaces: ["spare"], replacesOwn: true },
   /** A first sync stops early in LVM's list, so that the replicas that exist can go on. */
   replica: { level: "sync", list: LIST_LIMITS.replica, displaces: POINTS },
   sync: { level: "sync", list: LIST_LIMITS.sync, displaces: [...POINTS, "kept"] },
   /** Ransomware in one guest must cost no guest its last clean version. Its own newest points are not clean. */
-  "unusual sync": { level: "unusual", list: LIST_LIMITS.sync, displaces: ["spare"] },
+  "unusual sync": { level: "unusual", list: LIST_LIMITS.sync, displaces: ["spare"], replacesOwn: true },
   /** A snapshot that lets an older one go. */
-  "next base": { level: "exhausted", list: LIST_LIMITS.sync, displaces: [] },
+  "next base": { level: "exhausted", list: LIST_LIMITS.sync, displaces: POINTS },
   /** A snapshot that the upkeep would delete at once is of no use. */
-  "first base": { level: "guests", list: LIST_LIMITS.sync, displaces: [] },
+  "first base": { level: "guests", list: LIST_LIMITS.sync, displaces: POINTS },
   /** The clones of a test failover. */
   test: { level: "sync", displaces: [] },
   /** Data that the owner has asked for, as in a failback, a migration or a restore. */
@@ -125,11 +127,14 @@ export function shortageOf(pool: Pool, { purpose, bytes = 0, volumes = 0 }: Clai
   return isListed ? undefined : { of: "list", level, missingBytes: 0 };
 }
 
-export function levelOf(purpose: Purpose): Level {
-  return RULES[purpose].level;
+/** The level at which a transfer is broken off. Guests write meanwhile, so one that was admitted lower may pass its level. */
+export function receiverLevel(purpose: Purpose): Level {
+  const { level } = RULES[purpose];
+  return LIMITS[level] < LIMITS.sync ? "sync" : level;
 }
 
-function without(pool: Pool, gone: readonly Holding[]): Pool {
+/** The pool after these have been deleted. */
+export function without(pool: Pool, gone: readonly Holding[]): Pool {
   const volumes = gone.reduce((sum, one) => sum + (one.volumes ?? 0), 0);
   return {
     ...pool,
@@ -156,13 +161,13 @@ const RECENT_POINTS = 2;
 
 /** Within a rank, the greatest weight goes first, and then the oldest. */
 function orderOf<T extends Holding>(all: readonly T[], claim: Claim, { of }: Shortage, nowMs: number): T[] {
-  const { displaces }: Rule = RULES[claim.purpose];
+  const { displaces, replacesOwn }: Rule = RULES[claim.purpose];
   const ranked = [...Map.groupBy(inGuestOrder(all), ({ guest }) => guest)].flatMap(([guest, own]) => {
     const points = own.filter(({ kind }) => kind === "point");
     const shareOf = (some: readonly Holding[]) => bytesOf(some) / (own[0]?.guestBytes || Infinity);
     const days = Math.max(0.25, (nowMs - (points[0]?.timeMs ?? 0)) / DAY_MS);
     const isBusy = shareOf(points) / days >= BUSY_SHARE;
-    const isSpared = !isBusy && !(claim.purpose === "unusual sync" && claim.guest === guest);
+    const isSpared = !isBusy && !(replacesOwn && claim.guest === guest);
     return own.map((holding) => {
       const { kind, bytes = 0 } = holding;
       if (kind !== "point")

@@ -38,8 +38,9 @@ export function roomBefore({ freeBytes, totalBytes }: Capacity, level: Level): n
   return freeBytes - Math.round((1 - LIMITS[level]) * sizeBytes);
 }
 
-export function percentOf(level: Level): number {
-  return Math.round(100 * LIMITS[level]);
+/** With `totalBytes`, it is the level in a pool of that size. */
+export function percentOf(level: Level, totalBytes = 1e9): number {
+  return Math.round((100 * roomBefore({ freeBytes: totalBytes, totalBytes }, level)) / totalBytes);
 }
 
 /** In a pool that is "full", ZFS may refuse even a snapshot. */

@@ -7,6 +7,26 @@ import { line, parseJson } from "../../host/json.ts";
 
 export const THIN_STATES_DIR = "/var/lib/tailmox/replication";
 
+const changesJson = z.object({
+  /** What the syncs of the last day have changed, with one entry for each hour. */
+  recent: z.array(z.object({ atMs: z.number(), bytes: z.number() })),
+  /** The bytes that the guest has changed on each of the last days, and when the last of these was noted. */
+  daily: z.array(z.number()),
+  sampledMs: z.number(),
+  /** The point from before an unusual change. */
+  kept: z.object({ point: line, untilMs: z.number() }).optional(),
+});
+export type SyncChanges = z.output<typeof changesJson>;
+
+/** What a sync that did not fit would have taken. `origins` identifies the disks of which that was measured. */
+const waitingJson = z.object({
+  needs: z.array(z.object({ dataset: line, bytes: z.number() })),
+  origins: z.string(),
+  measuredMs: z.number(),
+  /** It has not displaced the kept point. */
+  isGuarded: z.boolean(),
+});
+
 /** The fields that Proxmox's state has too keep its names, and its times in seconds since 1970. */
 const stateJson = z.looseObject({
   last_sync: z.number().default(0),
@@ -22,6 +42,10 @@ const stateJson = z.looseObject({
   waitingSinceMs: z.number().optional(),
   /** Counts the runs that have ended, by which a command recognises the result of its own. */
   runs: z.number().default(0),
+  changes: changesJson.optional(),
+  waiting: waitingJson.optional(),
+  /** The guest's points that the target has had. If it has given one up, that is not sent again. */
+  sentPoints: z.array(line).optional(),
 });
 export type ThinState = z.output<typeof stateJson>;
 

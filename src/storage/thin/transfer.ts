@@ -158,9 +158,27 @@ export async function differingBytes(host: Host, lv: LvName, other: LvName): Pro
   return Number(await ask(host, ["differ", lvPath(lv), lvPath(other)]));
 }
 
-/** The space of a volume's chunks, without those that it shares with `base`. It reads only the pool's metadata. */
+/** The space of a volume's chunks, or of those in which it differs from `base`. It reads only the pool's metadata. */
 export async function unsharedBytes(host: Host, lv: LvName, base?: LvName): Promise<number> {
   return Number(await ask(host, ["unshared", lvPath(lv), ...(base ? [lvPath(base)] : [])]));
+}
+
+/** What a copy of `lv` would add to a copy of `base`. It reads the chunks that they do not share. */
+export async function neededBytes(host: Host, lv: LvName, base: LvName): Promise<number> {
+  return Number(await ask(host, ["needed", lvPath(lv), lvPath(base)]));
+}
+
+/** The same for a volume of another node, by checksums. It reads both in full. */
+export function unmatchedBytes(from: Host, lv: LvName, to: Host, similar: LvName): Promise<number> {
+  const what = `compare ${lvPath(lv)} of ${from.name} with ${lvPath(similar)}`;
+  return to.change({ what, undo: "not needed" }, async () => {
+    const signal = AbortSignal.timeout(READ_MS);
+    const sums = outputOf(end(to, ["sums", lvPath(similar), "0"], signal));
+    const answer = await Array.fromAsync(outputOf(end(from, ["unmatched", lvPath(lv)], signal), sums));
+    const text = Buffer.concat(answer).toString();
+    if (!/^\d+\n$/.test(text)) throw thinFailure(from.name, what, { exitCode: 1, stderr: "" });
+    return Number(text);
+  });
 }
 
 /** Whether a disk has changed since a snapshot of the same size. The disk is neither activated nor opened. */

@@ -106,6 +106,9 @@ async function receive({ node, args: [path = "", limitPercent], open, read }: En
 const ENDS: Readonly<Record<string, (end: End) => Promise<void>>> = {
   send,
   receive,
+  async unmatched({ args: [path = ""], open, read, print }) {
+    await print(String(bytesOf(written(differences(open(path).data, JSON.parse(await read()))))));
+  },
   sums: ({ args: [path = ""], open, print }) => print(JSON.stringify(open(path).data)),
 };
 
@@ -206,6 +209,7 @@ export const programs: Record<string, Program> = {
     if (verb === "digest" && slowLinks.has(node.world)) await sleep(SLOW_READ_MS);
     if (verb === "digest") return `${Bun.hash(JSON.stringify([volume.size, volume.data])).toString(16)}\n`;
     if (verb === "written") return unsharedBytes(volume, other) > 0 ? "yes\n" : "no\n";
+    if (verb === "needed") return `${bytesOf(written(blocks))}\n`;
     if (verb === "differ") return `${bytesOf(blocks) + Math.abs(volume.size - (other?.size ?? 0))}\n`;
     return verb === "unshared" ? `${unsharedBytes(volume, other)}\n` : undefined;
   },

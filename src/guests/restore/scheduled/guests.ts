@@ -1,5 +1,6 @@
 /** A node's guests together with their snapshots and points. */
 
+import { clock } from "../../../host/clock.ts";
 import type { Reader } from "../../../host/host.ts";
 import type { Cluster } from "../../../model/cluster.ts";
 import { driver } from "../../../model/disks/disks.ts";
@@ -40,6 +41,8 @@ export interface PointGuest extends GuestSetup, Circumstances {
   readonly points: readonly ScheduledPoint[];
   /** It has been migrated here, and only its next sync on LVM-thin connects its points with its new disks. */
   readonly awaitsPoints?: boolean;
+  /** The points on LVM-thin from before an unusual change, which outlast the retention. */
+  readonly keptPoints?: readonly string[];
 }
 
 export interface ScheduledPoint {
@@ -83,11 +86,17 @@ async function withPoints(
   const records = stored.some(({ guest }) => hasThinJob(config, guest))
     ? await readFailovers(config.here)
     : [];
-  const arrived = new Set<string>();
+  const [arrived, kept] = [new Set<string>(), new Map<string, string[]>()];
   for (const { id } of files) {
     const hasFailedOver = records.some((one) => one.guest === id && isOpen(one));
     if (!node || hasFailedOver || !withThinPoints.has(id) || !hasThinJob(config, id)) continue;
-    if (!Object.values(await readThinStates(node, id)).some(({ last_sync }) => last_sync)) arrived.add(id);
+    const states = Object.values(await readThinStates(node, id));
+    if (!states.some(({ last_sync }) => last_sync)) arrived.add(id);
+    const own = states.flatMap(({ changes }) => changes?.kept ?? []);
+    kept.set(
+      id,
+      own.flatMap(({ point, untilMs }) => (untilMs > clock.now() ? point : [])),
+    );
   }
   const byVolume = Map.groupBy(all, ({ volume }) => volume);
   const asked = new Set(guests.flatMap(({ volumes }) => volumes));
@@ -136,6 +145,7 @@ async function withPoints(
       onDisks,
       points,
       awaitsPoints,
+      keptPoints: kept.get(setup.id) ?? [],
       ...circumstancesOf(config, setup, snapshots),
     };
   });

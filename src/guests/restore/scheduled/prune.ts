@@ -53,7 +53,9 @@ function unwantedOf(guest: PointGuest, retention: Retention | undefined): Schedu
     .filter(({ kind }) => kind === "helper")
     .map((one) => ({ name: one.name, timeMs: one.timeMs, isListed: false, parts: [one] }));
   const among = (points: readonly ScheduledPoint[]) =>
-    retention && wantsPoints(guest) ? surplusOf(retention, points, clock.now()) : [];
+    retention && wantsPoints(guest)
+      ? surplusOf(retention, points, clock.now()).filter(({ name }) => !guest.keptPoints?.includes(name))
+      : [];
   // A point that may exist nowhere must not displace one that is here.
   const local = guest.points.filter(({ isElsewhere }) => !isElsewhere);
   const elsewhere = guest.points.filter(({ isElsewhere }) => isElsewhere);

@@ -3,7 +3,14 @@
 import { unix } from "../../../host/unix-text.ts";
 import type { Lv } from "../../../storage/thin/list.ts";
 import { isSaved, parseVolume, vmidIn } from "../../../storage/volume-names.ts";
-import { DAMAGED_TAG, identityOf, unfinishedIn, versionsIn } from "./layout.ts";
+import {
+  DAMAGED_TAG,
+  identityOf,
+  keptUntilMs,
+  parseVersionName,
+  unfinishedIn,
+  versionsIn,
+} from "./layout.ts";
 import { lvOf, type Store, type StoredDisk, type StoredLv, type StoredVersion } from "./store.ts";
 
 export interface Basis {
@@ -11,6 +18,8 @@ export interface Basis {
   readonly base?:
     | { readonly onSource: string; readonly onTarget: string; readonly identity: string }
     | undefined;
+  /** The guest has had another volume when that disk was taken, as before a restore or a migration. */
+  readonly isOfOtherDisk?: boolean;
   /** A volume of the target whose checksums are compared instead. */
   readonly similar?: string | undefined;
   /** The unfinished initial sync of a version that the source no longer sends. */
@@ -26,12 +35,18 @@ export function disksIn({ lvs }: Store): Disk[] {
   );
 }
 
-export function basisFor(lv: StoredLv, here: Store, there: Store): Basis {
-  const own = disksIn(here);
-  const disk = own.find((one) => one.lv.name === lv.name);
+/** The guest's disk that a volume is a state of. */
+export function diskOf(lv: StoredLv): string {
   // One of Proxmox's snapshots resembles its disk.
   const whole = lv.name.replace(unix(/\/snap_([^_]+)_.+/), "/$1");
-  const volume = disk?.volume ?? parseVolume(whole)?.original ?? lv.name;
+  return parseVersionName(lv.name)?.volume ?? parseVolume(whole)?.original ?? lv.name;
+}
+
+/** All choices, with the one that is usually best first. */
+export function basesFor(lv: StoredLv, here: Store, there: Store): Basis[] {
+  const own = disksIn(here);
+  const disk = own.find((one) => one.lv.name === lv.name);
+  const volume = diskOf(lv);
   const { vg, pool } = there.placeOf(volume);
   const fits = (one: StoredLv) => one.vg === vg && one.pool === pool && one.sizeBytes <= lv.sizeBytes;
   const all = disksIn(there).filter((one) => fits(one.lv));
@@ -56,23 +71,29 @@ export function basisFor(lv: StoredLv, here: Store, there: Store): Basis {
       : all.filter((one) => !one.isPartial && here.lvNameOf(one.volume) === template);
   // The versions on one node share their blocks, and so their damage.
   const isSuspect = candidates.some(({ version }) => version.kind === "sync" && isDamaged(version));
-  const shared = isSuspect ? undefined : candidates.find((one) => !isDamaged(one.version) && twinOf(one));
-  const twin = shared && twinOf(shared);
-  if (shared && twin)
-    return {
-      base: {
-        onSource: lvOf(twin).name,
-        onTarget: lvOf(shared.lv).name,
-        identity: identityOf(shared),
-      },
-    };
-  const similar =
-    candidates[0]?.lv ??
-    there.lvs.findLast((one) => fits(one) && isSaved(one.name) && parseVolume(one.name)?.original === volume);
-  const abandoned = related.find(
+  const shared = (isSuspect ? [] : candidates).flatMap((one): Basis[] => {
+    const twin = isDamaged(one.version) ? undefined : twinOf(one);
+    if (!twin) return [];
+    const base = { onSource: lvOf(twin).name, onTarget: lvOf(one.lv).name, identity: identityOf(one) };
+    return [{ base, isOfOtherDisk: twin.origin !== lv.origin }];
+  });
+  const unshared = candidates.filter(
+    (one) => !shared.some(({ base }) => base?.onTarget === lvOf(one.lv).name),
+  );
+  // A kept point is the one that a restore most likely has gone back to.
+  const [nearest, ...others] = unshared;
+  const isKept = (one: Disk) => Number(keptUntilMs(one.version) !== undefined);
+  const saved = there.lvs.findLast(
+    (one) => fits(one) && isSaved(one.name) && parseVolume(one.name)?.original === volume,
+  );
+  const similar = nearest
+    ? [nearest, ...others.sort((a, b) => isKept(b) - isKept(a))].map((one) => one.lv)
+    : [saved];
+  const left = related.find(
     (one) => one.isPartial && one.volume === volume && one.version.kind === disk?.version.kind,
   );
-  return { similar: similar && lvOf(similar).name, abandoned: abandoned && lvOf(abandoned.lv) };
+  const abandoned = left && lvOf(left.lv);
+  return [...shared, ...similar.map((one) => ({ similar: one && lvOf(one).name, abandoned }))];
 }
 
 export function isDamaged({ disks }: StoredVersion): boolean {

@@ -3,15 +3,14 @@
 import { reasonOf, UserError } from "../../../errors.ts";
 import { routinely } from "../../../host/unattended.ts";
 import { jobsOf } from "../../../pve/replication/jobs.ts";
+import { readThinStates, updateThinState } from "../../../pve/replication/thin-state.ts";
 import { tagLv } from "../../../storage/thin/lvm.ts";
 import { guestOfDisk, isCloudInitName } from "../../../storage/volume-names.ts";
-import { THIN_LIMITS } from "../../parts/thin.ts";
 import { readOpenFailovers } from "../../records/failover-file.ts";
 import { readSavedConfig } from "../../records/saved-configs.ts";
 import { isDamaged } from "./basis.ts";
 import { involves, isAmong } from "./layout.ts";
 import { type Pair, readSide, type Side } from "./pair.ts";
-import { assertListRoom, poolFor, roomIn } from "./room.ts";
 import { type SendOptions, sendVersion } from "./send.ts";
 import { hasSkippedDisk } from "./skipped.ts";
 import { lvOf, pruneVersions, type StoredVersion } from "./store.ts";
@@ -140,12 +139,25 @@ export function fetchPoints(
   );
 }
 
-export function sendPoints(
-  { source, target }: Pair,
+/** A point that the target has given up for lack of space is not sent again. `job` is undefined in an initial sync. */
+export async function sendPoints(
+  { guest, source, target }: Pair,
   newest: StoredVersion,
+  job: string | undefined,
   options: SendOptions,
 ): Promise<boolean> {
-  return copyPoints(source, target, missingPoints(source, target, newest), options);
+  const id = { guest: guest.id, target: target.node.name };
+  const sent =
+    job === undefined ? [] : ((await readThinStates(source.node, guest.id))[id.target]?.sentPoints ?? []);
+  const points = missingPoints(source, target, newest).filter(({ name }) => !sent.includes(name));
+  const isDone = await copyPoints(source, target, points, options);
+  const { versions } = points.length > 0 ? await readSide(target.node, guest.id) : target;
+  const sentPoints = source.versions
+    .filter((one) => one.kind === "point" && (sent.includes(one.name) || isAmong(versions, one)))
+    .map(({ name }) => name);
+  if (job !== undefined && sentPoints.join() !== sent.join())
+    await updateThinState(source.node, id, () => ({ sentPoints }));
+  return isDone;
 }
 
 function missingPoints(from: Side, to: Side, { history }: StoredVersion): StoredVersion[] {
@@ -168,11 +180,9 @@ async function copyPoints(
   for (const point of points.toReversed()) {
     if (await hasSkippedDisk(from, point)) continue;
     try {
-      const { store } = await readSide(to.node, point.guest);
-      const pools = point.disks.flatMap(({ volume }) => poolFor(store, volume) ?? []);
-      for (const pool of pools) assertListRoom(to.node.name, pool, "point");
-      if (pools.some((pool) => roomIn(pool, THIN_LIMITS.alert) === 0)) continue;
-      if (!(await sendVersion(from.node, to.node, point, options))) return false;
+      const isNewest = point === from.versions.findLast(({ kind }) => kind === "point");
+      const purpose = isNewest ? "new point" : "old point";
+      if (!(await sendVersion(from.node, to.node, point, { ...options, purpose }))) return false;
     } catch (error) {
       const lacksPlace = error instanceof UserError && ["E_COPY_ROOM", "E_COPY_STORAGE"].includes(error.code);
       // The retention may have deleted it in the meantime.

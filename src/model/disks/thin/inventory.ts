@@ -11,7 +11,7 @@ import { assertCapacity } from "../../storages/space.ts";
 import type { Copy, DiskSnapshot, Driver, Inventory, ListedVolume } from "../driver.ts";
 import { readNodes } from "../driver.ts";
 import { volumeOf } from "../names.ts";
-import { parseVersionName, VERSION_PREFIX, versionName } from "./layout.ts";
+import { keptUntilMs, parseVersionName, VERSION_PREFIX, versionName } from "./layout.ts";
 import { readThin, type ThinNode } from "./pools.ts";
 import { withFollowedNames } from "./renamed.ts";
 import { replicaOn, snapshotGuid, versionsOn, volumesIn } from "./volumes.ts";
@@ -55,7 +55,7 @@ export function versionDisksIn(thin: ThinNode): (DiskSnapshot & { readonly lv: L
   return [thin, withSavedVersions(thin)].flatMap((view) =>
     versionsOn(view).flatMap(({ guest, history, name, kind, timeMs, disks }) =>
       disks.map(({ volume, slot, guid, lv: { stored: lv } }) => {
-        const common = { name, kind, timeMs, guid, lv };
+        const common = { name, kind, timeMs, guid, lv, keptUntilMs: keptUntilMs({ disks }) };
         const saved = view === thin ? undefined : [...thin.volumes].find(([, one]) => one === lv)?.[0];
         if (saved !== undefined) return { ...common, volume: diskIn(saved) };
         // A live migration gives a disk another number, and its points stay useful as long as they are in its pool.

@@ -15,6 +15,10 @@ export const PARTIAL_PREFIX = "tmxpart_";
 export const HOLD_TAG = "tmx.hold";
 /** A version with this tag differs from its source, and either may be right. No transfer builds on it. */
 export const DAMAGED_TAG = "tmx.damaged";
+/** A point with this tag and a time gives way last until then (keep.ts). */
+export const KEPT_PREFIX = "tmx.keptUntilMs=";
+/** The guest's syncs are waiting for the sake of this kept point. */
+export const DISPUTED_TAG = "tmx.disputed";
 
 /** An LV, named like a volume: "lvmthin:STORAGE/LV". */
 export interface TaggedLv {
@@ -182,6 +186,10 @@ export function identityOf({ guid }: Pick<VersionDisk, "guid">): string {
 /** Whether a sync was taken on this node or for it. */
 export function involves({ kind, takenOn, takenFor }: ThinVersion, node: string): boolean {
   return kind === "sync" && (takenOn === node || takenFor === node);
+}
+
+export function keptUntilMs({ disks: [first] }: Pick<ThinVersion, "disks">): number | undefined {
+  return count.safeParse(first && fieldsOf(first.lv).keptUntilMs).data;
 }
 
 export function isAmong(versions: readonly ThinVersion[], { id }: ThinVersion): boolean {

@@ -26,12 +26,14 @@ import {
 } from "../replicas.ts";
 import { type ReplicatedGuest, readReplicatedGuest } from "../replicated-guest.ts";
 import { allOf } from "./follow.ts";
+import { usedIn } from "./holdings.ts";
 import { findIrreplaceable, saveReplica } from "./last-replica.ts";
 import { identityOf } from "./layout.ts";
 import { readPair, type Side, sideOf } from "./pair.ts";
 import { choosePools, readPlacedPair } from "./places.ts";
+import type { ThinNode } from "./pools.ts";
 import { assertNoOlderNodes, assertThinReady, thinNotes } from "./refusals.ts";
-import { assertRoom, dataBytes, usedIn } from "./room.ts";
+import { assertPlanned, dataBytes, planRoom } from "./room.ts";
 import { findUnsent, syncOnce, takeFor } from "./run.ts";
 import { receiveSeed } from "./send.ts";
 import { lvOf, readStore, type Store } from "./store.ts";
@@ -115,13 +117,17 @@ function asReplica(cluster: Cluster, facts: Facts): Replica {
       mayRiskKernel ? assertNoOlderNodes(cluster) : assertThinReady(cluster, from, to),
     async assertSafe({ isAutomatic }) {
       if (isAutomatic) await assertThinReady(cluster, from, to);
-      assertRoom(
-        from.name,
-        source.store,
+      const [purpose, snapshots] = [
+        job ? "sync" : "replica",
         names.map((dataset) => ({ dataset, bytes: 0 })),
+      ] as const;
+      assertPlanned(
+        from.name,
+        await planRoom(from, snapshots, { purpose: job ? "next base" : purpose }, source.store),
       );
       // The target's storages have no aliases before the first sync.
-      assertRoom(to.name, target.store, unsent, ({ pools }, name) => pools.get(dirname(name)));
+      const poolOf = ({ pools }: ThinNode, name: string) => pools.get(dirname(name));
+      assertPlanned(to.name, await planRoom(to, unsent, { purpose, poolOf }, target.store));
     },
     settingsSteps: (settings) => (job ? [settingsStep(cluster, from, job, settings)] : []),
     beginSeed: () => beginSeed(cluster, facts, names),

@@ -1,81 +1,181 @@
-/** A full thin pool stops all of its guests, so nothing of ours is added to one that is nearly full. */
+/** Asks `decideSpace` about thin pools, and deletes what gives way. A full thin pool stops all of its guests. */
 
 import { dirname } from "node:path/posix";
-import { UserError } from "../../../errors.ts";
 import { size } from "../../../format.ts";
+import { clock } from "../../../host/clock.ts";
+import type { Host, Reader } from "../../../host/host.ts";
+import { waitFor } from "../../../host/run.ts";
+import { routinely } from "../../../host/unattended.ts";
 import type { Section } from "../../../pve/files/section-file.ts";
-import { findLv, lvPath, type ThinPool } from "../../../storage/thin/list.ts";
+import { findLv, type Lv, listThin, lvPath, type ThinPool } from "../../../storage/thin/list.ts";
 import { THIN_PREFIX } from "../../../storage/volume-names.ts";
-import { THIN_LIMITS } from "../../parts/thin.ts";
+import {
+  type Claim,
+  type Decision,
+  decideSpace,
+  type Purpose,
+  type Shortage,
+  shortageOf,
+} from "../../space/decide.ts";
+import { percentOf, roomBefore } from "../../space/limits.ts";
 import { RoomError, type SpaceNeed } from "../../storages/space.ts";
-import type { ThinNode } from "./pools.ts";
+import { asPool, isIn, measureHoldings, pointsIn, type ThinHolding, usedIn } from "./holdings.ts";
+import { readThin, type ThinNode } from "./pools.ts";
+import { deleteLvs } from "./store.ts";
 
-/** Throws E_COPY_ROOM unless the pools of these volumes stay below the limit with that much more in them. */
+/** Each need counts as one new volume. */
+export interface RoomClaim extends Pick<Claim, "purpose" | "guest"> {
+  /** What the new volumes build on. */
+  readonly spared?: readonly Pick<Lv, "vg" | "name">[];
+  /** The default is `poolFor`. */
+  readonly poolOf?: (thin: ThinNode, volume: string) => ThinPool | undefined;
+}
+
+interface Demand {
+  /** Such as "lvmthin:local-lvm". */
+  readonly storage: string;
+  readonly pool: ThinPool;
+  readonly claim: Claim;
+}
+
+export interface RoomPlan extends Demand {
+  readonly decision: Decision<ThinHolding>;
+}
+
+function demandsOf(thin: ThinNode, needs: readonly SpaceNeed[], claim: RoomClaim): Demand[] {
+  const { purpose, guest, poolOf = poolFor } = claim;
+  return [...Map.groupBy(needs, ({ dataset }) => poolOf(thin, dataset))].flatMap(([pool, own]) => {
+    const bytes = own.reduce((sum, need) => sum + need.bytes, 0);
+    const storage = dirname(own[0]?.dataset ?? "");
+    return pool ? { storage, pool, claim: { purpose, guest, bytes, volumes: own.length } } : [];
+  });
+}
+
+function lacks(thin: ThinNode, { pool, claim }: Demand): Shortage | undefined {
+  return shortageOf(asPool(pool, [...thin.volumes.values()]), claim);
+}
+
+/** Whether the needs fit without anything giving way. */
+export function hasRoom(thin: ThinNode, needs: readonly SpaceNeed[], claim: RoomClaim): boolean {
+  return demandsOf(thin, needs, claim).every((one) => one.pool.health === "ok" && !lacks(thin, one));
+}
+
+/** The decision for each pool of these volumes. It changes nothing. `known` is what the node has, if that has been read. */
+export async function planRoom(
+  node: Reader,
+  needs: readonly SpaceNeed[],
+  claim: RoomClaim,
+  known?: ThinNode,
+): Promise<RoomPlan[]> {
+  const thin = known ?? (await readThin(node));
+  const lvs = [...new Set(thin.volumes.values())];
+  const plans: RoomPlan[] = [];
+  for (const demand of demandsOf(thin, needs, claim)) {
+    const { pool } = demand;
+    const decide = (holdings: readonly ThinHolding[]) =>
+      decideSpace(asPool(pool, lvs), demand.claim, holdings, clock.now());
+    const shortage = lacks(thin, demand);
+    const points = (shortage ? pointsIn(lvs) : [])
+      .filter((one) => (shortage?.of === "list" ? one.lvs[0]?.vg === pool.vg : isIn(pool, one)))
+      .filter((one) => !one.lvs.some((lv) => findLv(claim.spared ?? [], lv)));
+    const rough = decide(points);
+    const isMeasured = rough.verdict === "free" && rough.shortage.of === "data";
+    plans.push({
+      ...demand,
+      decision: isMeasured ? decide(await measureHoldings(node, pool, { lvs }, points)) : rough,
+    });
+  }
+  return plans;
+}
+
+/** Throws E_COPY_ROOM unless every plan can succeed. */
+export function assertPlanned(node: string, plans: readonly RoomPlan[]): void {
+  for (const plan of plans) {
+    const { decision, pool } = plan;
+    // Deleting is how a pool that is merely full gets well again.
+    const isSick = pool.health !== "ok" && (pool.health !== "full" || decision.verdict !== "free");
+    if (isSick || decision.verdict === "wait")
+      throw noRoom(node, plan, decision.verdict === "wait" ? decision.shortage : undefined);
+  }
+}
+
+/** The kernel frees nothing while another program of ours reads the pool's metadata. */
+const FREEING_MS = 60_000;
+
+/** Deletes the points that give way to these needs. Throws E_COPY_ROOM, and deletes nothing, if that would not be enough. */
+export async function makeRoom(
+  node: Host,
+  needs: readonly SpaceNeed[],
+  claim: RoomClaim,
+  known?: ThinNode,
+): Promise<void> {
+  const plans = await planRoom(node, needs, claim, known);
+  assertPlanned(node.name, plans);
+  for (const plan of plans) {
+    const { decision } = plan;
+    if (decision.verdict !== "free") continue;
+    const readShortage = async () => {
+      const { pools, lvs } = await listThin(node);
+      return shortageOf(asPool(findLv(pools, plan.pool) ?? plan.pool, lvs), plan.claim);
+    };
+    for (const { lvs } of decision.first) {
+      await routinely(`the thin pool ${lvPath(plan.pool)} needs the room for newer data`, () =>
+        deleteLvs(node, lvs),
+      );
+      if (!(await readShortage())) break;
+    }
+    await waitFor(FREEING_MS, 5_000, async () => !(await readShortage()));
+    const left = await readShortage();
+    if (left) throw noRoom(node.name, plan, left);
+  }
+}
+
+/** Throws E_COPY_ROOM unless the needs fit without anything giving way. */
 export function assertRoom(
   node: string,
   thin: ThinNode,
   needs: readonly SpaceNeed[],
-  poolOf = poolFor,
+  purpose: Purpose = "sync",
 ): void {
-  for (const [pool, own] of Map.groupBy(needs, ({ dataset }) => poolOf(thin, dataset))) {
-    assertListRoom(node, pool, "sync");
-    const problem =
-      pool &&
-      problemOf(
-        pool,
-        own.reduce((sum, { bytes }) => sum + bytes, 0),
-      );
-    if (!pool || !problem) continue;
-    throw new RoomError(
-      { node, pool: dirname(own[0]?.dataset ?? "") },
-      `the thin pool ${lvPath(pool)} on ${node} ${problem}`,
-      {
-        likely: `a full pool stops all of its guests, so tailmox adds nothing beyond ${100 * THIN_LIMITS.refuse} %`,
-        fix: `free up space on ${node}. To see what uses it, run there: tailmox doctor --space; lvs`,
-      },
-    );
-  }
+  const lvs = [...thin.volumes.values()];
+  const demands = demandsOf(thin, needs, { purpose });
+  assertPlanned(
+    node,
+    demands.map((one) => ({ ...one, decision: decideSpace<ThinHolding>(asPool(one.pool, lvs), one.claim) })),
+  );
 }
 
-/** Points stop first, so that they cannot end the replication. The rest is left to Proxmox, and to a failover. */
-const GROUP_PERCENT = { point: 60, sync: 80 };
-
-/** Throws E_COPY_ROOM if more of our snapshots could keep Proxmox from creating volumes, however empty the pool is. */
-export function assertListRoom(node: string, pool: ThinPool | undefined, kind: "point" | "sync"): void {
-  if (!pool || pool.groupPercent < GROUP_PERCENT[kind]) return;
-  throw new UserError(
-    "E_COPY_ROOM",
-    `the volume group ${pool.vg} on ${node} has too many volumes and snapshots`,
-    {
+function noRoom(node: string, { storage, pool, claim }: Demand, shortage: Shortage | undefined): RoomError {
+  const place = { node, pool: storage };
+  if (shortage?.of === "list")
+    return new RoomError(place, `the volume group ${pool.vg} on ${node} has too many volumes and snapshots`, {
       likely: `the area in which LVM lists them is ${Math.floor(pool.groupPercent)} % full, and Proxmox needs the rest`,
-      fix: `keep fewer restore points (the setting restore-points), or delete snapshots. To list them, run on ${node}: lvs ${pool.vg}`,
+      fix: `delete snapshots or disks that you no longer need. To list them, run on ${node}: lvs ${pool.vg}`,
+    });
+  const amount = shortage?.missingBytes ? `, at least ${size(shortage.missingBytes)}` : "";
+  return new RoomError(
+    place,
+    `the thin pool ${lvPath(pool)} on ${node} ${problemOf(pool, claim, shortage)}`,
+    {
+      likely: `a full pool stops all of its guests, so tailmox adds nothing beyond ${percentOf(shortage?.level ?? "sync")} %`,
+      fix: `free up space on ${node}${amount}. To see what uses it, run there: tailmox doctor --space; lvs`,
     },
   );
 }
 
-function problemOf(pool: ThinPool, bytes: number): string | undefined {
+function problemOf(pool: ThinPool, { bytes = 0 }: Claim, shortage: Shortage | undefined): string {
   const { health, dataPercent = 0, metadataPercent = 0 } = pool;
-  if (health !== "ok") return `is in the state "${health}"`;
-  if (metadataPercent >= 100 * THIN_LIMITS.refuse)
-    return `has used ${Math.floor(metadataPercent)} % of its metadata`;
-  if (roomIn(pool) === 0) return `is ${Math.floor(dataPercent)} % full`;
-  return bytes > roomIn(pool) ? `can take ${size(roomIn(pool))}, but ${size(bytes)} is needed` : undefined;
-}
-
-export function roomIn(pool: ThinPool, limit: number = THIN_LIMITS.refuse): number {
-  return Math.max(0, Math.round(limit * pool.sizeBytes) - usedIn(pool));
+  if (health !== "ok" || !shortage) return `is in the state "${health}"`;
+  if (shortage.of === "metadata") return `has used ${Math.floor(metadataPercent)} % of its metadata`;
+  if (shortage.missingBytes >= bytes) return `is ${Math.floor(dataPercent)} % full`;
+  return `can take ${size(bytes - shortage.missingBytes)}, but ${size(bytes)} is needed`;
 }
 
 /** How much a storage's pool takes before it is reported as filling, or before a replica is refused. */
 export function freeIn({ pools }: Pick<ThinNode, "pools">, { id }: Section, purpose: "move" | "replica") {
   const pool = pools.get(THIN_PREFIX + id);
   if (pool?.dataPercent === undefined) return undefined;
-  return roomIn(pool, purpose === "move" ? THIN_LIMITS.alert : THIN_LIMITS.refuse);
-}
-
-/** It is unknown for an inactive pool. The receiver of a transfer checks the limit again. */
-export function usedIn({ sizeBytes, dataPercent = 0 }: ThinPool): number {
-  return Math.round((sizeBytes * dataPercent) / 100);
+  return Math.max(0, roomBefore(asPool(pool), purpose === "move" ? "alert" : "sync"));
 }
 
 /** Throws E_COPY_STORAGE if the node has no storage for this volume. */

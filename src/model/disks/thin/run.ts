@@ -3,7 +3,7 @@
  *
  * 1. It saves a replica that must not be replaced (last-replica.ts).
  * 2. It finishes the transfer that an earlier run has begun.
- * 3. It takes a version and sends it, unless the guest is off and unchanged.
+ * 3. It takes a version, unless the guest is off and unchanged, and sends it if there is room (admit.ts).
  * 4. It deletes the older syncs, and lets the target's points follow the source's (follow.ts).
  */
 
@@ -22,6 +22,7 @@ import { oldDisksOf } from "../../records/failovers.ts";
 import { isBeingHandedOver } from "../../records/migration.ts";
 import { COMPARE_UNIT, GUEST_COPIES } from "../../records/protection.ts";
 import { replicatedGuest } from "../replicated-guest.ts";
+import { assertWorthTrying, sendSync } from "./admit.ts";
 import { isDamaged } from "./basis.ts";
 import { dropUnsent, fetchPoints, prunePoints, pruneSyncs, sendPoints } from "./follow.ts";
 import { isLinked, liveVolumes } from "./history.ts";
@@ -30,8 +31,7 @@ import { isAmong } from "./layout.ts";
 import { type Pair, readPair, type Side } from "./pair.ts";
 import { readPlacedPair } from "./places.ts";
 import { followNames } from "./renamed.ts";
-import { assertRoom } from "./room.ts";
-import { type SendOptions, sendVersion } from "./send.ts";
+import type { SendOptions } from "./send.ts";
 import { lvOf, type StoredVersion } from "./store.ts";
 import { configHash, noVolume, takeVersion, whyBusy } from "./take.ts";
 
@@ -78,19 +78,13 @@ export async function syncOnce(cluster: Cluster, job: Job, given: SyncOptions = 
   };
   const begun = findBegun(source, target, volumes);
   const unchanged = begun || irreplaceable ? undefined : await confirmUnchanged(pair, job.id);
-  // No snapshot is taken that the target could not take.
-  if (!unchanged)
-    assertRoom(
-      job.target,
-      target.store,
-      volumes.map((dataset) => ({ dataset, bytes: 0 })),
-    );
+  if (!unchanged) await assertWorthTrying(pair, volumes, job.id);
   const version = begun ?? unchanged ?? (await takeFor(pair, job.id));
   if (typeof version === "string") return wait("Proxmox is changing the guest");
   if (!unchanged) {
     if (given.mayBegin && !(await given.mayBegin(version))) return "stopped";
     if (!(await fetchPoints(pair, version, options))) return "stopped";
-    if (!(await sendVersion(source.node, target.node, version, options))) return "stopped";
+    if (!(await sendSync(pair, version, job.id, options))) return "stopped";
   }
   const after = unchanged ? pair : await readPair(cluster, job);
   if (after.guest.home !== guest.home || after.target.replica?.id !== version.id) return "stopped";
@@ -100,7 +94,7 @@ export async function syncOnce(cluster: Cluster, job: Job, given: SyncOptions = 
   await prunePoints(after);
   await pruneSyncs(after, version, options);
   if (begun) return syncOnce(cluster, job, given);
-  await sendPoints(after, version, options);
+  await sendPoints(after, version, job.id, options);
   return { timeMs: version.timeMs };
 }
 

@@ -8,16 +8,27 @@ import type { PveNode } from "../../../pve/nodes.ts";
 import type { WatchedWork } from "../../../storage/pipe.ts";
 import { paced, watchTransfer } from "../../../storage/pipe.ts";
 import { removeLvs, renameLv, tagLv } from "../../../storage/thin/lvm.ts";
-import { transferLv, unsharedBytes } from "../../../storage/thin/transfer.ts";
-import { THIN_LIMITS } from "../../parts/thin.ts";
-import { type Basis, basisFor, disksIn } from "./basis.ts";
+import { transferLv } from "../../../storage/thin/transfer.ts";
+import { vmidIn } from "../../../storage/volume-names.ts";
+import { type Purpose, receiverLevel } from "../../space/decide.ts";
+import { percentOf } from "../../space/limits.ts";
+import type { SpaceNeed } from "../../storages/space.ts";
+import { disksIn } from "./basis.ts";
 import { DAMAGED_TAG, identityOf, partialName, versionTags } from "./layout.ts";
-import { assertRoom } from "./room.ts";
+import {
+  bytesToSend,
+  type Ends,
+  type Measured,
+  measureCopy,
+  measureWhole,
+  originOf,
+  refine,
+} from "./measure.ts";
+import { hasRoom, makeRoom, poolFor } from "./room.ts";
 import {
   lvOf,
   readStore,
   readVersionConfig,
-  type Store,
   type StoredDisk,
   type StoredLv,
   type StoredVersion,
@@ -26,10 +37,16 @@ import {
 
 export interface SendOptions {
   readonly limitMbit?: number | undefined;
-  /** The stream is compressed, so less may be left than that. It is 0 for an increment, whose size is not measured. */
+  /** The stream is compressed, so less may be left than that. */
   onProgress?(sentBytes: number, leftBytes: number): void;
   /** This is asked regularly, and before a copy gets its final name. A transfer that is stopped resumes with the next call. */
   mustStop?(): Promise<boolean>;
+  /** It decides how full the target's pool may get, and what gives way there. The default is "sync". */
+  readonly purpose?: Purpose;
+  /** The same, for a purpose that depends on how much has changed. */
+  purposeFor?(changedBytes: number): Promise<Purpose>;
+  /** This is told what the copies will take, before any room is made for them. */
+  onMeasured?(needs: readonly SpaceNeed[]): void;
 }
 
 /** Returns false if it was stopped. Throws E_MEMBER_UNREACHED, E_COPY_*, and what `mustStop` throws. */
@@ -43,8 +60,8 @@ export async function sendVersion(
   const arrived = disksIn(there).flatMap(({ guid, isPartial }) => (isPartial ? [] : guid));
   const copies = version.disks
     .filter(({ guid }) => !arrived.includes(guid))
-    .map((disk) => ({ ...copyOf(version, disk), ...basisFor(disk.lv, here, there) }));
-  return sendCopies({ from, to, there }, copies, options, () => copyConfig(from, to, version));
+    .map((disk) => copyOf(version, disk));
+  return sendCopies({ from, to, here, there }, copies, options, () => copyConfig(from, to, version));
 }
 
 /** Like `sendVersion`, for one disk, whose whole stream comes from a seed disk. */
@@ -55,11 +72,14 @@ export async function receiveSeed(
   disk: StoredDisk,
   input: AsyncIterable<Uint8Array>,
 ): Promise<void> {
-  const there = await readStore(to);
-  const partial = there.volumes.get(partialName(disk.lv.name));
+  const partial = (await readStore(to)).volumes.get(partialName(disk.lv.name));
   if (partial) await removeLvs(to, [partial]);
-  await sendCopies({ from, to, there }, [{ ...copyOf(version, disk), input }], {}, () =>
-    copyConfig(from, to, version),
+  const [here, there] = await Promise.all([readStore(from), readStore(to)]);
+  await sendCopies(
+    { from, to, here, there },
+    [{ ...copyOf(version, disk), input }],
+    { purpose: "replica" },
+    () => copyConfig(from, to, version),
   );
 }
 
@@ -84,20 +104,10 @@ export async function sendVolume(
   const identity = disk ? identityOf(disk) : `tmx.copy.id=${lv.uuid}:${basename(name)}`;
   if (!lv.tags.includes(identity)) await tagLv(from, lvOf(lv), { add: [identity] });
   const tags = disk ? [] : lv.tags.filter((tag) => !tag.startsWith("tmx.copy."));
-  return sendCopies(
-    { from, to, there },
-    [{ lv, identity, tags, name: nameOnTarget, ...basisFor(lv, here, there) }],
-    options,
-  );
+  return sendCopies({ from, to, here, there }, [{ lv, identity, tags, name: nameOnTarget }], options);
 }
 
-interface Ends {
-  readonly from: PveNode;
-  readonly to: PveNode;
-  readonly there: Store;
-}
-
-interface Copy extends Basis {
+interface Copy {
   readonly lv: StoredLv;
   readonly identity: string;
   readonly name: string;
@@ -115,16 +125,41 @@ async function copyConfig(from: PveNode, to: PveNode, version: StoredVersion): P
   if (text !== undefined) await writeVersionConfig(to, version, text);
 }
 
+/** Measures the copies and makes room for them, so that nothing is sent that cannot stay. */
+async function admit(ends: Ends, wanted: readonly Copy[], options: SendOptions) {
+  const { from, to, there } = ends;
+  let copies: (Copy & Measured)[] = [];
+  for (const copy of wanted)
+    copies.push(copy.input ? await measureWhole(from, copy) : await measureCopy(ends, copy));
+  const changedBytes = copies.reduce((sum, one) => sum + one.changedBytes, 0);
+  const purpose = (await options.purposeFor?.(changedBytes)) ?? options.purpose ?? "sync";
+  const needsOf = () => copies.map((one) => ({ dataset: one.name, bytes: bytesToSend(one) }));
+  const guest = vmidIn(wanted[0]?.name ?? "");
+  const fits = hasRoom(there, needsOf(), { purpose });
+  // A point is not worth reading its data twice.
+  if (!fits && purpose !== "old point" && purpose !== "new point") {
+    const rough = copies;
+    copies = [];
+    for (const copy of rough) copies.push(await refine(ends, copy));
+  }
+  options.onMeasured?.(needsOf());
+  const spared = copies.flatMap((one) => {
+    const name = originOf(one);
+    return name === undefined ? [] : { vg: there.placeOf(one.name).vg, name };
+  });
+  if (!fits) await makeRoom(to, needsOf(), { purpose, guest, spared });
+  return { copies, needs: needsOf(), purpose };
+}
+
 async function sendCopies(
   ends: Ends,
-  copies: readonly Copy[],
-  { limitMbit, onProgress, mustStop }: SendOptions,
+  wanted: readonly Copy[],
+  options: SendOptions,
   beforeLast?: () => Promise<void>,
 ): Promise<boolean> {
   const { from, to, there } = ends;
-  const needs = [];
-  for (const copy of copies) needs.push({ dataset: copy.name, bytes: await knownBytes(ends, copy) });
-  assertRoom(to.name, there, needs);
+  const { limitMbit, onProgress, mustStop } = options;
+  const { copies, needs, purpose } = await admit(ends, wanted, options);
   let sentBytes = 0;
   for (const [index, copy] of copies.entries()) {
     let leftBytes = needs.slice(index).reduce((sum, { bytes }) => sum + bytes, 0);
@@ -138,7 +173,7 @@ async function sendCopies(
         mustStop,
         STALL_MS + copy.lv.sizeBytes / CLEARED_BYTES_PER_MS,
         (signal, onLife) =>
-          transfer(ends, copy, signal, (stream) =>
+          transfer(ends, copy, purpose, signal, (stream) =>
             paced(paced(stream, undefined, onLife), limitMbit, onBytes),
           ),
       );
@@ -153,22 +188,10 @@ async function sendCopies(
   return true;
 }
 
-/** What an initial sync still needs. The size of any other shows only while it is sent, and its receiver watches the pool. */
-async function knownBytes(
-  { from, to, there }: Ends,
-  { lv, name, base, similar, abandoned }: Copy,
-): Promise<number> {
-  if (base || similar) return 0;
-  const partial = there.volumes.get(partialName(name)) ?? abandoned;
-  return Math.max(
-    0,
-    (await unsharedBytes(from, lvOf(lv))) - (partial ? await unsharedBytes(to, partial) : 0),
-  );
-}
-
 async function transfer(
   { from, to, there }: Ends,
-  { lv, identity, name: final, abandoned, ...rest }: Copy,
+  { lv, identity, name: final, abandoned, ...rest }: Copy & Measured,
+  purpose: Purpose,
   signal: AbortSignal,
   through: (stream: AsyncIterable<Uint8Array>) => AsyncIterable<Uint8Array>,
 ): Promise<void> {
@@ -178,7 +201,8 @@ async function transfer(
   // A transfer that resumes does not look at what lies before its checkpoint.
   if (earlier?.tags.includes(DAMAGED_TAG)) await removeLvs(to, [earlier]);
   if (abandoned && !earlier) await renameLv(to, abandoned, name);
-  const [source, limitPercent] = [{ ...lvOf(lv), identity }, 100 * THIN_LIMITS.refuse];
+  const source = { ...lvOf(lv), identity };
+  const limitPercent = percentOf(receiverLevel(purpose), poolFor(there, final)?.sizeBytes);
   try {
     await transferLv({
       ...rest,

@@ -46,15 +46,20 @@ export async function writeVersionConfig(node: Host, version: VersionLabel, text
 }
 
 /** Deletes complete or unfinished versions. Each is invisible as soon as its first disk is gone. */
-export async function deleteVersion(node: Host, ...versions: readonly StoredVersion[]): Promise<void> {
-  if (versions.length === 0) return;
-  await removeUnlessGone(
+export function deleteVersion(node: Host, ...versions: readonly StoredVersion[]): Promise<void> {
+  return deleteLvs(
     node,
     versions.flatMap(({ disks }) => disks.map(({ lv }) => lvOf(lv))),
   );
+}
+
+/** Deletes the disks of versions, and the configurations that no other version has. */
+export async function deleteLvs(node: Host, lvs: readonly Lv[]): Promise<void> {
+  if (lvs.length === 0) return;
+  await removeUnlessGone(node, lvs);
   await deleteUnusedConfigs(
     node,
-    versions.map(({ config }) => config),
+    lvs.flatMap((lv) => fieldsOf(lv).config ?? []),
   );
 }
 
@@ -71,7 +76,7 @@ async function removeUnlessGone(node: Host, lvs: readonly LvName[]): Promise<voi
 }
 
 /** It lists all pools, because it must also work without storage.cfg. */
-export async function deleteUnusedConfigs(node: Host, hashes: readonly string[]): Promise<void> {
+async function deleteUnusedConfigs(node: Host, hashes: readonly string[]): Promise<void> {
   const used = (await listThin(node)).lvs.map((lv) => fieldsOf(lv).config);
   for (const path of new Set(hashes.flatMap((config) => (used.includes(config) ? [] : pathOf({ config })))))
     await node.change({ what: `remove ${path}`, undo: "nothing" }, (writer) => writer.remove(path));

@@ -16,6 +16,7 @@ import { DISK_TASKS } from "../../activity/read.ts";
 import type { Cluster } from "../../cluster.ts";
 import { markOf, presentHistory } from "./history.ts";
 import {
+  involves,
   partialName,
   type ThinVersion,
   unfinishedIn,
@@ -24,7 +25,7 @@ import {
   versionsIn,
   versionTags,
 } from "./layout.ts";
-import { assertListRoom, assertRoom, poolFor } from "./room.ts";
+import { makeRoom } from "./room.ts";
 import {
   deleteVersion,
   pruneVersions,
@@ -58,13 +59,8 @@ export function takeVersion(
       home,
       unfinishedIn(store.lvs, guest.id).filter((one) => one.takenOn === home.name && one.takenFor === target),
     );
-    assertRoom(
-      home.name,
-      store,
-      volumes.map((dataset) => ({ dataset, bytes: 0 })),
-    );
-    if ("point" in purpose)
-      for (const volume of volumes) assertListRoom(home.name, poolFor(store, volume), "point");
+    const needs = volumes.map((dataset) => ({ dataset, bytes: 0 }));
+    await makeRoom(home, needs, { purpose: purposeOf(store, guest, purpose), guest: guest.id }, store);
     const label = await newLabel(cluster, home, store, guest, purpose, volumes);
     const name =
       "point" in purpose ? purpose.point : `sync-${Math.floor(label.timeMs / 1000)}-${label.id.slice(0, 8)}`;
@@ -106,6 +102,13 @@ export function takeVersion(
     }
     return (await find(versionsIn))[0] ?? "changed";
   });
+}
+
+/** A nearly full pool never forbids the sync that would let its old base go. */
+function purposeOf({ lvs }: Store, { id }: GuestSetup, purpose: Purpose) {
+  if ("point" in purpose) return "new point";
+  if (purpose.known.length === 0) return "replica";
+  return versionsIn(lvs, id).some((one) => involves(one, purpose.target.name)) ? "next base" : "first base";
 }
 
 /** A frozen guest cannot shut down, and a disk that is being moved or resized may not match the configuration. */

@@ -8,6 +8,8 @@ my %VERBS = (
     digest => \&print_digest,
     differ => \&print_differing,
     unshared => \&print_unshared,
+    needed => \&print_needed,
+    unmatched => \&print_unmatched,
     written => \&print_written,
 );
 
@@ -124,6 +126,32 @@ sub print_unshared {
     while (my ($start, $end) = $ranges->()) { $bytes += $end - $start }
     print "$bytes\n";
 }
+
+sub print_needed {
+    my ($volume, $base) = open_volumes(O_RDONLY, @_);
+    my $bytes = 0;
+    each_span($volume, changed_ranges(0, $volume, $base), sub {
+        my ($at, $span) = @_;
+        $bytes += length $span if $span ne read_base($base, $at, length $span);
+    });
+    print "$bytes\n";
+}
+
+sub print_unmatched {
+    my ($volume) = open_volumes(O_RDONLY, @_);
+    my ($ranges, $bytes) = (changed_ranges(0, $volume), 0);
+    my $theirs = take(\*STDIN, 24);
+    each_span($volume, $ranges, sub {
+        my ($at, $span) = @_;
+        $theirs = take(\*STDIN, 24) while unpack('Q>', $theirs) < $at && !is_last_sum($theirs);
+        $bytes += length $span if $theirs ne span_sum($at, $span);
+    });
+    $theirs = take(\*STDIN, 24) until is_last_sum($theirs);
+    print "$bytes\n";
+}
+
+# The other volume may be smaller, so the end of its list is recognised by the checksum of nothing.
+sub is_last_sum { return $_[0] eq span_sum(unpack('Q>', $_[0]), '') }
 
 # Proxmox must be able to remove the disk at any time, so only its snapshot is opened. Its thin ID could then go to
 # another volume, which the second look at its UUID would show.

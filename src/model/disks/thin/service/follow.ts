@@ -17,8 +17,9 @@ import { findLv, type Lv, listThin } from "../../../../storage/thin/list.ts";
 import { isCloudInitName, isThin } from "../../../../storage/volume-names.ts";
 import type { Cluster } from "../../../cluster.ts";
 import { parseQueue, QUEUE_FILE } from "../../../records/initial-syncs.ts";
+import { disksOf } from "../holdings.ts";
 import { type ThinVersion, unfinishedIn, versionsIn } from "../layout.ts";
-import { disksOf, removeNow } from "./give-up.ts";
+import { removeNow } from "./give-up.ts";
 
 type Fate =
   /** With "deleted", a task on this node has deleted the guest. With "gone", it is not known what has become of it. */

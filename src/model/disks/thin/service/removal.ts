@@ -14,7 +14,9 @@ import { listThin } from "../../../../storage/thin/list.ts";
 import { THIN_SERVICE } from "../../../parts/thin.ts";
 import { replaceState } from "../../../records/access.ts";
 import { THIN_POOLS_STATE, THIN_UNIT } from "../../../records/thin-pools.ts";
-import { growingIn, removeNow } from "./give-up.ts";
+import { inGuestOrder } from "../../../space/decide.ts";
+import { growingIn, transfersIn } from "../holdings.ts";
+import { removeNow } from "./give-up.ts";
 
 export async function planWatchRemoval(
   here: Host,
@@ -23,7 +25,10 @@ export async function planWatchRemoval(
   if (!(await here.text(unitPath(THIN_UNIT))) && !(await here.text(THIN_POOLS_STATE.path)))
     return { steps: [], warnings: [] };
   const guests = (await readConfigFiles(here, node)).map(({ id }) => id);
-  const read = async () => growingIn(node, (await listThin(here)).lvs, guests);
+  const read = async () => {
+    const { lvs } = await listThin(here);
+    return [...transfersIn(lvs), ...inGuestOrder(growingIn(node, lvs, guests))];
+  };
   const lost = new Set((await read()).map(({ what }) => what));
   const step: Step = {
     name: "thin pools",

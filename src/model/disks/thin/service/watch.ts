@@ -19,19 +19,22 @@ import {
 } from "../../../../storage/thin/status.ts";
 import { thinObstacles } from "../../../../storage/thin/support.ts";
 import type { Cluster } from "../../../cluster.ts";
-import { THIN_LIMITS } from "../../../parts/thin.ts";
 import { replaceState } from "../../../records/access.ts";
 import { type PoolWatch, THIN_POOLS_STATE, type WatchedPool } from "../../../records/thin-pools.ts";
+import { decideSpace, shortageOf } from "../../../space/decide.ts";
+import { LIMITS } from "../../../space/limits.ts";
 import { union } from "../../replicas.ts";
+import { growingIn, isIn, pointsIn, type ThinHolding, transfersIn } from "../holdings.ts";
 import {
-  type Expendable,
-  growingIn,
+  hasRunningGuest,
   isOurs,
+  poolOfStatus,
   poolPath,
   removeNow,
   reproducibleIn,
   supersededOn,
 } from "./give-up.ts";
+import { HistoryKeeper } from "./history.ts";
 
 /** The pause between two checks is too short for a guest that writes this fast to fill the pool. */
 const FASTEST_BYTES_PER_MS = 2e6;
@@ -55,7 +58,11 @@ export class PoolWatcher {
   private kernel: readonly PoolWatch["kernel"][] | undefined;
   private listed: { readonly key: string; readonly listing: ThinListing } | undefined;
 
-  constructor(private readonly cluster: Cluster) {}
+  private readonly history: HistoryKeeper;
+
+  constructor(private readonly cluster: Cluster) {
+    this.history = new HistoryKeeper(cluster.here, (pool, what) => this.noteLoss(pool, what));
+  }
 
   /** It is also true while that is unknown. */
   get hasVolumes(): boolean {
@@ -69,61 +76,75 @@ export class PoolWatcher {
       const [id, share, atMs] = [lvPath(pool), fullness(pool), clock.monotonic()];
       const last = this.samples.get(id);
       this.samples.set(id, { atMs, share });
-      const isRacing = last && share + ((share - last.share) * LEAD_MS) / (atMs - last.atMs) >= 1;
-      const isShort = share >= (isRacing ? THIN_LIMITS.refuse : THIN_LIMITS.giveUp);
+      const isRacing =
+        last !== undefined && share + ((share - last.share) * LEAD_MS) / (atMs - last.atMs) >= 1;
+      const isShort = shortageOf(poolOfStatus(pool), { purpose: isRacing ? "guests" : "emergency" });
       const spent = this.exhausted.get(id);
       if (pool.isDamaged || (spent?.transactionId === pool.transactionId && atMs < spent.untilMs)) continue;
-      if (isShort) await this.makeRoom(pool);
-      pauses.push(((THIN_LIMITS.giveUp - share) * pool.sizeBytes) / FASTEST_BYTES_PER_MS);
+      if (isShort) await this.makeRoom(pool, isRacing);
+      pauses.push(((LIMITS.guests - share) * pool.sizeBytes) / FASTEST_BYTES_PER_MS);
     }
     return Math.max(SHORTEST_MS, Math.min(...pauses));
   }
 
-  private async makeRoom(pool: PoolStatus): Promise<void> {
+  private async makeRoom(pool: PoolStatus, isRacing: boolean): Promise<void> {
     const { here } = this.cluster;
     const id = lvPath(pool);
     const { lvs } = await listThin(here);
     const inPool = lvs.filter((lv) => poolPath(lv) === id);
     if (pool.isReserved && inPool.some(isOurs)) await this.repair(pool);
-    if (!(await this.giveUp(pool, growingIn(here.name, lvs)))) return;
-    // A replica does not grow, so it is in the way only of a guest that runs here.
-    const isInTheWay = inPool.some(isOurs) && inPool.some((lv) => lv.isOpen && !isOurs(lv));
+    const isInTheWay = inPool.some(isOurs) && hasRunningGuest(pool, lvs);
+    const growing = growingIn(here.name, lvs);
+    const copies = (isInTheWay ? pointsIn(lvs) : []).filter(
+      (one) => !growing.some(({ lvs }) => lvs[0] === one.lvs[0]),
+    );
+    if (!(await this.giveUp(pool, [...transfersIn(lvs), ...growing, ...copies], isRacing))) return;
     const superseded = isInTheWay ? await supersededOn(this.cluster).catch(() => []) : [];
-    if (!(await this.giveUp(pool, superseded))) return;
-    const replicas = isInTheWay ? await reproducibleIn(this.cluster, lvs).catch(() => []) : [];
-    if (!(await this.giveUp(pool, replicas, THIN_LIMITS.giveUp))) return;
+    if (!(await this.giveUp(pool, superseded, isRacing))) return;
+    const left = isInTheWay ? (await listThin(here)).lvs : [];
+    const replicas = isInTheWay ? await reproducibleIn(this.cluster, left).catch(() => []) : [];
+    if (!(await this.giveUp(pool, replicas, isRacing))) return;
     // A guest may start, a hold may end, or another node may return.
     const untilMs = inPool.some(isOurs) ? clock.monotonic() + LONGEST_MS : Infinity;
     this.exhausted.set(id, { untilMs, transactionId: pool.transactionId });
   }
 
-  /** Deletes one after the other until the pool is below `goal`. Returns true if it has run out of them. */
-  private async giveUp(
-    pool: PoolStatus,
-    all: readonly Expendable[],
-    goal: number = THIN_LIMITS.refuse,
-  ): Promise<boolean> {
+  /** Deletes one after the other until the pool has room again. Returns true if it has run out of them. */
+  private async giveUp(pool: PoolStatus, all: readonly ThinHolding[], isRacing: boolean): Promise<boolean> {
     const { here } = this.cluster;
     const id = lvPath(pool);
+    const holdings = this.history.withKnownSizes(id, all).filter((one) => isIn(pool, one));
+    // The sizes are old, so they give only the order.
+    const claim = { purpose: "emergency", bytes: Infinity } as const;
+    const decision = decideSpace(poolOfStatus(pool), claim, holdings, clock.now());
+    // What is dearer than a point goes only as far as it must.
+    const isShort = (now: PoolStatus, kind: ThinHolding["kind"]) => {
+      const isCheap = kind === "transfer" || kind === "point" || (isRacing && kind !== "replica");
+      return shortageOf(poolOfStatus(now), { purpose: isCheap ? "guests" : "emergency" }) !== undefined;
+    };
     let hasFailed = false;
-    for (const { what, lvs } of all.filter((one) => one.lvs.some((lv) => poolPath(lv) === id))) {
+    for (const { kind, what, lvs } of decision.verdict === "free" ? decision.first : []) {
       let now = findLv(await readPoolStatus(here), pool);
-      if (now?.isReserved && fullness(now) >= goal) {
+      if (now?.isReserved && isShort(now, kind)) {
         await endReservation(here, pool);
         now = findLv(await readPoolStatus(here), pool);
       }
       // During a reservation nothing would be freed, so everything would be deleted needlessly.
-      if (!now || now.isReserved || fullness(now) < goal) return false;
+      if (!now || now.isReserved || !isShort(now, kind)) return false;
       try {
         await because(`the thin pool ${id} is almost full`, () => removeNow(here, lvs));
-        this.givenUp.set(id, union(this.givenUp.get(id) ?? [], [what]));
+        this.noteLoss(id, what);
       } catch (error) {
         console.error(`Could not delete ${what}: ${reasonOf(error)}`);
         hasFailed = true;
       }
     }
     const now = findLv(await readPoolStatus(here), pool);
-    return !hasFailed && now !== undefined && fullness(now) >= goal;
+    return !hasFailed && now !== undefined && isShort(now, "base");
+  }
+
+  private noteLoss(pool: string, what: string): void {
+    this.givenUp.set(pool, union(this.givenUp.get(pool) ?? [], [what]));
   }
 
   /** Repairs what an interrupted command has left, and records the pools for the health checks. Returns the next pause. */
@@ -165,10 +186,14 @@ export class PoolWatcher {
       });
       const isUsed = (lv: Lv) => isOurs(lv) && poolPath(lv) === id;
       if (!known && faults.length === 0 && !this.givenUp.has(id) && !listing.lvs.some(isUsed)) continue;
+      const room = pool && (await this.history.trim(status, pool, listing.lvs).catch(logged));
+      const { used } = room === undefined ? status : (findLv(await readPoolStatus(here), status) ?? status);
+      const dataPercent = used && Math.floor(100 * used.data);
       pools.push({
         id,
-        dataPercent: status.used && Math.floor(100 * status.used.data),
-        metadataPercent: status.used && Math.floor(100 * status.used.metadata),
+        dataPercent,
+        metadataPercent: used && Math.floor(100 * used.metadata),
+        historyPercent: room && Math.max(0, (dataPercent ?? 0) - Math.floor(100 * (1 - room))),
         faults: status.isDamaged ? [damaged(status)] : faults,
         givenUp: this.takeGivenUp(id, known?.givenUp),
       });
@@ -192,6 +217,11 @@ export class PoolWatcher {
       console.error(reasonOf(error));
     }
   }
+}
+
+/** A pool whose points cannot be measured is still watched, and is reported with all that it holds. */
+function logged(error: unknown): undefined {
+  console.error(reasonOf(error));
 }
 
 function damaged(pool: PoolStatus): WatchedPool["faults"][number] {
