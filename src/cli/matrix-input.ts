@@ -8,10 +8,9 @@ import { assertFewEnough, badMatrix, parseLatencyMatrix } from "../links/forecas
 import { fullMesh, type Mesh, without } from "../links/forecast/mesh.ts";
 import { type MeasuredMesh, measureMesh } from "../links/latency/measure-mesh.ts";
 import { readRoster } from "../links/latency/roster.ts";
-import { openCluster } from "../model/cluster.ts";
 import { resolveNode } from "../model/names.ts";
 import type { Flags, Given } from "./command.ts";
-import { openReadOnlyHost, type ReadOnlyFlags } from "./run.ts";
+import { openOwnClusterReadOnly, type ReadOnlyFlags } from "./run.ts";
 import { makeScreen } from "./screen.ts";
 import { tagFlag } from "./tailnet-flags.ts";
 
@@ -68,7 +67,7 @@ export async function readMesh(
     return { mesh: fullMesh(without(matrix, flags.without)) };
   }
   if (process.getuid?.() !== 0) throw needsMatrix(command, "the command was not run as root");
-  const cluster = openCluster(openReadOnlyHost(flags));
+  const cluster = await openOwnClusterReadOnly(flags);
   const roster = await readRoster(cluster.here, flags.tag).catch((error: unknown) => {
     const isAlone = error instanceof UserError && error.code === "E_NOTHING_TO_MEASURE";
     throw isAlone ? needsMatrix(command, error.message) : error;

@@ -2,7 +2,7 @@ import { UserError } from "../errors.ts";
 import { closedGate, type Gate, openGate } from "../host/gate.ts";
 import { type Host, openHost } from "../host/host.ts";
 import { interrupted, outliveTerminal, type StopPoint, stopBetweenChanges } from "../host/interrupt.ts";
-import { localTransport, ownHost } from "../host/local.ts";
+import { localTransport, ownHost, THIS_HOST } from "../host/local.ts";
 import { type Journal, noJournal, openJournal, redact } from "../host/log.ts";
 import { pollUntil } from "../host/run.ts";
 import { lockRun, lockSettings } from "../host/run-lock.ts";
@@ -75,7 +75,7 @@ export async function changeHere(
   const journal = flags.verbose ? verboseJournal(log, screen) : log;
   const begin = isTailnetOnly ? undefined : () => beginApply(recorder, screen, journal);
   const gate = flags.dryRun ? closedGate : openGate(journal, begin);
-  const host = openHost(localTransport("this host"), gate, journal);
+  const host = openHost(localTransport(THIS_HOST), gate, journal);
   const fail = (error: unknown): number => {
     screen.fail();
     const code = error instanceof UserError ? error.code : "E_INTERNAL";
@@ -98,7 +98,7 @@ export async function changeHere(
       lockRun();
       await waitForKilledRun(screen);
       await waitForSettings(screen);
-      await untilTestsGiveWay(openCluster(host), screen);
+      await untilTestsGiveWay(await openOwnCluster({ gate, journal }), screen);
     }
     const watch = terminal.watch((question) => recorder.output.write(redact(`  ?   ${question}\n`)));
     const ask = flags.json ? undefined : askOnTerminal(watch);
@@ -217,7 +217,7 @@ function stoppedEarly(): UserError {
 
 /** Opens this host for a read-only command, with a closed gate. */
 export function openReadOnlyHost(flags: ReadOnlyFlags): Host {
-  return openHost(localTransport("this host"), closedGate, readOnlyJournal(flags));
+  return openHost(localTransport(THIS_HOST), closedGate, readOnlyJournal(flags));
 }
 
 /** The journal of a read-only command. It is printed on stderr with --verbose, and saved only with --log-file. */

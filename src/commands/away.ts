@@ -1,7 +1,6 @@
 import { changeFlags, defineCommand, type Given } from "../cli/command.ts";
-import { changeHere, DRY_RUN } from "../cli/run.ts";
+import { changeHere, DRY_RUN, openOwnCluster } from "../cli/run.ts";
 import { type PlannedAbsenceResult, setPlannedAbsence } from "../membership/planned-absence.ts";
-import { openCluster } from "../model/cluster.ts";
 
 export const awayCommand = defineCommand({
   name: "away",
@@ -44,7 +43,7 @@ function mark(
 ): Promise<number> {
   return changeHere(`tailmox ${command}`, flags, async (context) => {
     const options = { ...flags, nodes, undo: command === "back" };
-    const result = await setPlannedAbsence(openCluster(context.host), options, context);
+    const result = await setPlannedAbsence(await openOwnCluster(context), options, context);
     return { outcome: result.outcome, result, lines: closing(result) };
   });
 }

@@ -2,13 +2,19 @@ import { z } from "zod";
 import { changeFlags, defineCommand } from "../cli/command.ts";
 import { duration } from "../cli/flags.ts";
 import { assertRoot, printResult } from "../cli/report-error.ts";
-import { type CommandContext, changeHere, type Done, DRY_RUN, openReadOnlyHost } from "../cli/run.ts";
+import {
+  type CommandContext,
+  changeHere,
+  type Done,
+  DRY_RUN,
+  openOwnCluster,
+  openOwnClusterReadOnly,
+} from "../cli/run.ts";
 import { UserError } from "../errors.ts";
 import { readLeftPoints } from "../guests/index.ts";
 import { repairCards } from "../guests/network/rewire.ts";
 import { type Diagnosis, diagnoseCluster, isSerious, repairCluster } from "../health/doctor.ts";
 import { footprintLines, readFootprint } from "../health/footprint.ts";
-import { openCluster } from "../model/cluster.ts";
 
 export const doctorCommand = defineCommand({
   name: "doctor",
@@ -45,14 +51,14 @@ Examples:
     }
     assertRoot();
     if (flags.space) {
-      const cluster = openCluster(openReadOnlyHost(flags));
+      const cluster = await openOwnClusterReadOnly(flags);
       const node = await cluster.ownName();
       const items = await readFootprint(cluster, node);
       printResult(flags.json, { node, items }, footprintLines(node, items));
       return 0;
     }
     if (!flags.fix) {
-      const cluster = openCluster(openReadOnlyHost(flags));
+      const cluster = await openOwnClusterReadOnly(flags);
       const { findings, lines, result } = await diagnoseCluster(cluster, flags.wait, {
         comparesSettings: true,
         readLeftovers: readLeftPoints,
@@ -72,7 +78,7 @@ async function fix(
   const onDiagnosis = ({ lines }: Diagnosis) => {
     for (const line of lines) context.screen.say(line);
   };
-  const cluster = openCluster(context.host);
+  const cluster = await openOwnCluster(context);
   const { outcome, diagnosis, fixed, isHealthy } = await repairCluster(
     cluster,
     {

@@ -3,7 +3,7 @@ import { z } from "zod";
 import { defineCommand, readOnlyFlags } from "../cli/command.ts";
 import { duration } from "../cli/flags.ts";
 import { assertRoot, envelope } from "../cli/report-error.ts";
-import { openReadOnlyHost } from "../cli/run.ts";
+import { openOwnClusterReadOnly } from "../cli/run.ts";
 import { makeScreen, silentScreen } from "../cli/screen.ts";
 import { tagFlag } from "../cli/tailnet-flags.ts";
 import { messageOf, UserError } from "../errors.ts";
@@ -13,7 +13,6 @@ import { oneWayLoss } from "../host/ping.ts";
 import { linkFinder, matrixCsv, matrixFile, pairLoss } from "../links/latency/matrix-file.ts";
 import { type MeasuredLink, type Measurement, measure } from "../links/latency/measure.ts";
 import { type Roster, readRoster } from "../links/latency/roster.ts";
-import { openCluster } from "../model/cluster.ts";
 
 export const latencyCommand = defineCommand({
   name: "latency",
@@ -48,7 +47,7 @@ Examples:
     const { for: durationMs, watch, json, csv, save } = flags;
     if (json && csv) throw bothForms();
     assertRoot();
-    const cluster = openCluster(openReadOnlyHost(flags));
+    const cluster = await openOwnClusterReadOnly(flags);
     const roster = await readRoster(cluster.here, flags.tag);
     const screen = json || csv ? silentScreen : makeScreen(process.stdout);
     do {

@@ -1,8 +1,7 @@
 import { changeFlags, defineCommand } from "../cli/command.ts";
 import { riskFlag } from "../cli/flags.ts";
-import { changeHere, DRY_RUN } from "../cli/run.ts";
+import { changeHere, DRY_RUN, openOwnCluster } from "../cli/run.ts";
 import { type LeaveResult, leaveCluster } from "../membership/leave/leave.ts";
-import { openCluster } from "../model/cluster.ts";
 
 export const leaveCommand = defineCommand({
   name: "leave",
@@ -36,7 +35,7 @@ Examples:
   async run(flags) {
     return changeHere("tailmox leave", flags, async (context) => {
       const options = { ...flags, acceptRisks: flags.acceptRisk };
-      const result = await leaveCluster(openCluster(context.host), options, context);
+      const result = await leaveCluster(await openOwnCluster(context), options, context);
       return { outcome: result.outcome, result, lines: closing(result) };
     });
   },

@@ -2,7 +2,7 @@ import { z } from "zod";
 import { type CommandGroup, changeFlags, defineCommand, readOnlyFlags } from "../cli/command.ts";
 import { duration, readSecretFile } from "../cli/flags.ts";
 import { assertRoot, printResult } from "../cli/report-error.ts";
-import { changeHere, DRY_RUN, openReadOnlyHost } from "../cli/run.ts";
+import { changeHere, DRY_RUN, openOwnCluster, openReadOnlyHost } from "../cli/run.ts";
 import type { Screen } from "../cli/screen.ts";
 import { UserError } from "../errors.ts";
 import { counted, utcTime, wrap } from "../format.ts";
@@ -16,7 +16,6 @@ import { keepSecret, plain } from "../host/log.ts";
 import { waitFor } from "../host/run.ts";
 import { applySteps } from "../host/step.ts";
 import { agreed } from "../host/ui.ts";
-import { openCluster } from "../model/cluster.ts";
 import { whyNoUrl } from "../model/settings/urls.ts";
 
 const onCommand = defineCommand({
@@ -57,7 +56,7 @@ Examples:
   tailmox monitor on --heartbeat https://hc-ping.com/UUID
   tailmox monitor on --after 10m`,
   async run(flags) {
-    return changeHere("tailmox monitor on", flags, async ({ host, screen, journal, ask }) => {
+    return changeHere("tailmox monitor on", flags, async ({ host, gate, screen, journal, ask }) => {
       const heartbeat = await checkedHeartbeat(flags);
       const hooks =
         flags.webhookFile === undefined
@@ -65,11 +64,15 @@ Examples:
           : parseWebhooks(await readSecretFile(flags.webhookFile, "--webhook-file"));
       const dashboard = await readDashboard(host);
       const page = pageOf(dashboard);
-      const { steps, losses, warnings, tested } = await planMonitorOn(openCluster(host), dashboard, {
-        afterS: flags.after === undefined ? undefined : flags.after / 1000,
-        webhooks: hooks,
-        heartbeat: heartbeat === undefined ? undefined : [heartbeat].filter(Boolean),
-      });
+      const { steps, losses, warnings, tested } = await planMonitorOn(
+        await openOwnCluster({ gate, journal }),
+        dashboard,
+        {
+          afterS: flags.after === undefined ? undefined : flags.after / 1000,
+          webhooks: hooks,
+          heartbeat: heartbeat === undefined ? undefined : [heartbeat].filter(Boolean),
+        },
+      );
       if (steps.length > 0) {
         const test =
           tested.length > 0 ? [{ title: `send a test message to ${counted(tested.length, "webhook")}` }] : [];
@@ -170,8 +173,8 @@ Examples:
   tailmox monitor off
   tailmox monitor off --purge`,
   async run(flags) {
-    return changeHere("tailmox monitor off", flags, async ({ host, screen, journal, ask }) => {
-      const { steps, warnings } = await planMonitorOff(openCluster(host), flags);
+    return changeHere("tailmox monitor off", flags, async ({ host, gate, screen, journal, ask }) => {
+      const { steps, warnings } = await planMonitorOff(await openOwnCluster({ gate, journal }), flags);
       const lines = warningLines(warnings);
       if (steps.length === 0)
         return {

@@ -3,11 +3,10 @@ import { z } from "zod";
 import { type CommandGroup, changeFlags, defineCommand } from "../cli/command.ts";
 import { riskFlag } from "../cli/flags.ts";
 import { assertRoot } from "../cli/report-error.ts";
-import { changeHere, type Done, DRY_RUN } from "../cli/run.ts";
+import { changeHere, type Done, DRY_RUN, openOwnCluster } from "../cli/run.ts";
 import { counted, wrap } from "../format.ts";
 import { addQdevice, type QdeviceResult, removeQdeviceHere } from "../membership/qdevice/qdevice.ts";
 import { logInOverSsh, parseTarget } from "../membership/remote/ssh.ts";
-import { openCluster } from "../model/cluster.ts";
 
 const addCommand = defineCommand({
   name: "add",
@@ -39,7 +38,7 @@ Examples:
     return changeHere("tailmox qdevice add", flags, async (context) => {
       const there = await logInOverSsh(context.host, target, context);
       const options = { ...flags, acceptRisks: flags.acceptRisk };
-      return closing(await addQdevice(openCluster(context.host), there, options, context));
+      return closing(await addQdevice(await openOwnCluster(context), there, options, context));
     });
   },
 });
@@ -58,7 +57,7 @@ Examples:
   tailmox qdevice remove`,
   async run(flags) {
     return changeHere("tailmox qdevice remove", flags, async (context) =>
-      closing(await removeQdeviceHere(openCluster(context.host), flags, context)),
+      closing(await removeQdeviceHere(await openOwnCluster(context), flags, context)),
     );
   },
 });

@@ -1,7 +1,7 @@
 import { z } from "zod";
 import { changeFlags, defineCommand } from "../cli/command.ts";
 import { riskFlag } from "../cli/flags.ts";
-import { changeHere, DRY_RUN } from "../cli/run.ts";
+import { changeHere, DRY_RUN, openOwnCluster } from "../cli/run.ts";
 import { UserError } from "../errors.ts";
 import { counted } from "../format.ts";
 import { dismissSetAside, putBackSetAside } from "../guests/after-split/set-aside-changes.ts";
@@ -9,7 +9,6 @@ import { dismissConflicts } from "../membership/recover/dismiss.ts";
 import { renumberDuplicate } from "../membership/recover/duplicate.ts";
 import { type RecoverResult, recoverCluster } from "../membership/recover/recover.ts";
 import { backupStep } from "../membership/shared-steps.ts";
-import { openCluster } from "../model/cluster.ts";
 import { resolveGuest } from "../model/names.ts";
 
 export const recoverCommand = defineCommand({
@@ -92,7 +91,7 @@ Examples:
     }
     return changeHere("tailmox recover", flags, async (ui) => {
       const options = { ...flags, acceptRisks: flags.acceptRisk };
-      const cluster = openCluster(ui.host);
+      const cluster = await openOwnCluster(ui);
       if (flags.renumber !== undefined) {
         const result = await renumberDuplicate(
           cluster,

@@ -1,9 +1,8 @@
 import { changeFlags, defineCommand } from "../cli/command.ts";
 import { riskFlag } from "../cli/flags.ts";
-import { changeHere, DRY_RUN } from "../cli/run.ts";
+import { changeHere, DRY_RUN, openOwnCluster } from "../cli/run.ts";
 import { apiFlags, planeIfGiven } from "../cli/tailnet-flags.ts";
 import { type RemoveResult, removeFromCluster } from "../membership/remove/remove.ts";
-import { openCluster } from "../model/cluster.ts";
 
 export const removeCommand = defineCommand({
   name: "remove",
@@ -50,7 +49,7 @@ Examples:
     return changeHere("tailmox remove", flags, async (context) => {
       const plane = await planeIfGiven(flags, context.screen.say, context.journal);
       const options = { ...flags, node, acceptRisks: flags.acceptRisk, plane };
-      const result = await removeFromCluster(openCluster(context.host), options, context);
+      const result = await removeFromCluster(await openOwnCluster(context), options, context);
       return { outcome: result.outcome, result, lines: closing(result) };
     });
   },

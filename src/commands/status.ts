@@ -1,6 +1,6 @@
 import { defineCommand, readOnlyFlags } from "../cli/command.ts";
 import { assertRoot, envelope, errorEnvelope, errorLines, printResult } from "../cli/report-error.ts";
-import { openReadOnlyHost } from "../cli/run.ts";
+import { openOwnClusterReadOnly } from "../cli/run.ts";
 import { alignColumns, milliseconds, timeSpan, wrap } from "../format.ts";
 import type { FindingReport } from "../health/finding.ts";
 import { type NodeStatus, readStatus, type StatusReport } from "../health/overview.ts";
@@ -10,7 +10,7 @@ import { leads, nextLines, situationLines } from "../health/situation/lines.ts";
 import { describeTestFailover } from "../health/test-failovers.ts";
 import { clock } from "../host/clock.ts";
 import { plain } from "../host/log.ts";
-import { type Cluster, openCluster } from "../model/cluster.ts";
+import type { Cluster } from "../model/cluster.ts";
 import { formatMayFail } from "../model/votes.ts";
 import { formatPath } from "../tailnet/cli/tailnet.ts";
 
@@ -24,7 +24,7 @@ export const statusCommand = defineCommand({
   tailmox status --json`,
   async run(flags) {
     assertRoot();
-    const cluster = openCluster(openReadOnlyHost(flags));
+    const cluster = await openOwnClusterReadOnly(flags);
     if (flags.watch) return watch(cluster, flags.json);
     // The time that the program needed to start counts towards the limit.
     const report = await readStatus(cluster, Math.max(OFFLINE_MS / 2, OFFLINE_MS - clock.monotonic()));

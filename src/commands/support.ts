@@ -2,12 +2,11 @@ import { open } from "node:fs/promises";
 import { z } from "zod";
 import { defineCommand, readOnlyFlags } from "../cli/command.ts";
 import { assertRoot, envelope } from "../cli/report-error.ts";
-import { openReadOnlyHost } from "../cli/run.ts";
+import { openOwnClusterReadOnly } from "../cli/run.ts";
 import { messageOf, UserError } from "../errors.ts";
 import { counted } from "../format.ts";
 import { collectSupportFiles } from "../health/support.ts";
 import { isoNow } from "../host/clock.ts";
-import { openCluster } from "../model/cluster.ts";
 
 export const supportCommand = defineCommand({
   name: "support",
@@ -32,7 +31,7 @@ Examples:
     assertRoot();
     const time = isoNow().slice(0, 19).replace(/[:T]/g, "-");
     const path = flags.out ?? `tailmox-support-${time}.tar.gz`;
-    const { files, members, missing } = await collectSupportFiles(openCluster(openReadOnlyHost(flags)));
+    const { files, members, missing } = await collectSupportFiles(await openOwnClusterReadOnly(flags));
     await writeArchive(path, files);
     const result = { path, members, missing };
     const without =

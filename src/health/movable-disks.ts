@@ -1,6 +1,6 @@
 /** Finds the guests that a move of a disk would protect, or protect better. `setup` and `doctor --fix` offer these moves. */
 
-import { type Cluster, openCluster } from "../model/cluster.ts";
+import type { Cluster } from "../model/cluster.ts";
 import type { GuestConfigs } from "../model/guests/guest-configs.ts";
 import { parseNodeFacts, ROOM_PROBES, readNodeFacts } from "../model/placement/node-facts.ts";
 import { fateOf } from "../model/placement/storage-fate.ts";
@@ -58,12 +58,10 @@ export async function readMoves(
 }
 
 /** Only a guest that somebody means to replicate causes a finding. */
-export async function readMoveFindings(opened: Cluster, configs: GuestConfigs): Promise<Finding[]> {
+export async function readMoveFindings(cluster: Cluster, configs: GuestConfigs): Promise<Finding[]> {
   const isAutomatic = configs.cluster.settings.peek(AUTO_REPLICATE) === true;
   const isMeant = (id: string) => isAutomatic || jobsOf(configs.cluster, id).length > 0;
   if (!configs.guests.some(({ id }) => isMeant(id))) return [];
-  // doctor calls its own node "this host", but storages, plans and Proxmox's tasks need the node name.
-  const cluster = openCluster({ ...opened.here, name: await opened.ownName() });
   const moves = (await readMoves(cluster, configs)).filter(({ plan }) => isMeant(plan.guest.id));
   return moves.map((move) => {
     const { plan, disks, isMinor } = move;

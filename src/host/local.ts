@@ -20,6 +20,9 @@ import { isInPve, run, withDeadline } from "./run.ts";
 import { spawn } from "./spawn.ts";
 import { sshTransport } from "./ssh.ts";
 
+/** The name of this machine in a command that may rename it, or that needs no cluster. Never compare it with a node name. */
+export const THIS_HOST = "this host";
+
 /** The transport for this machine. Tests set `root` to a temporary directory. */
 export function localTransport(name: string, root = "/"): Transport {
   return {
@@ -131,5 +134,5 @@ async function replaceFile(path: string, content: Uint8Array, mode: number): Pro
 /** Opens this machine under its node name, which is its host name without the domain. */
 export async function ownHost(gate: Gate, journal: Journal): Promise<Host> {
   const { stdout } = await run(["uname", "-n"]);
-  return openHost(localTransport(stdout.trim().split(".")[0] || "this host"), gate, journal);
+  return openHost(localTransport(stdout.trim().split(".")[0] || THIS_HOST), gate, journal);
 }

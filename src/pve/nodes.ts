@@ -14,7 +14,7 @@ import { sameName } from "./types.ts";
 
 /** The part of a cluster on which its other modules are built: its configuration, and the way into each node. */
 export interface Nodes {
-  /** The node on which tailmox runs. Its name is the one that messages use, which may be "this host". */
+  /** The node on which tailmox runs. It has its node name, except inside `up`, which may rename it and calls it "this host". */
   readonly here: PveNode;
   /** The node name of `here`. */
   ownName(): Promise<string>;

@@ -6,6 +6,7 @@ import { untilServing } from "../../src/guests/network/wait.ts";
 import { useClock } from "../../src/host/clock.ts";
 import type { Gate } from "../../src/host/gate.ts";
 import { openGate } from "../../src/host/gate.ts";
+import type { Host } from "../../src/host/host.ts";
 import { noJournal } from "../../src/host/log.ts";
 import { formatState } from "../../src/host/state-file.ts";
 import type { Ask, Ui } from "../../src/host/ui.ts";
@@ -40,7 +41,7 @@ import { POOL } from "./programs/zfs.ts";
 import { allocate, isOnThin } from "./storages.ts";
 import { addThinReplica, runThinJob } from "./thin-jobs.ts";
 import { addThinStorage } from "./thin-pools.ts";
-import { execute, hostOf } from "./transport.ts";
+import { contextHostOf, execute, hostOf } from "./transport.ts";
 import { asService } from "./unattended.ts";
 import { type Module, type SimNode, siteOf, World } from "./world.ts";
 
@@ -101,7 +102,8 @@ export interface GuestSpec {
   readonly config?: string;
 }
 
-export type Work<T> = (cluster: Cluster, ui: Ui & { readonly gate: Gate }) => Promise<T>;
+/** `cluster` is what `openOwnCluster` returns. Code that a command hands its `context.host` must get `ui.host`. */
+export type Work<T> = (cluster: Cluster, ui: Ui & { readonly gate: Gate; readonly host: Host }) => Promise<T>;
 
 interface RunOptions {
   /** Without it there is no terminal. */
@@ -224,7 +226,7 @@ export class Simulator extends World {
         const [cluster, ui] = [openCluster(hostOf({ node, process, afterChange }, gate)), this.ui(ask)];
         if (!isService && this.nodes.some(({ units }) => units.has(TEST_UNIT)))
           await untilTestsGiveWay(cluster, ui.progress);
-        return work(cluster, { ...ui, gate });
+        return work(cluster, { ...ui, gate, host: contextHostOf({ node, process, afterChange }, gate) });
       });
     const working = isService
       ? applyInTurn(node, process, () => asService(this, process, start))

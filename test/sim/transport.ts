@@ -5,6 +5,7 @@ import { UserError } from "../../src/errors.ts";
 import { openGate } from "../../src/host/gate.ts";
 import type { Argv, Host, StreamingProcess, Transport, Watch } from "../../src/host/host.ts";
 import { openHost } from "../../src/host/host.ts";
+import { THIS_HOST } from "../../src/host/local.ts";
 import { noJournal } from "../../src/host/log.ts";
 import type { RunOptions, RunResult } from "../../src/host/run.ts";
 import { MEASURE_FREED, REPAIR_POOL, RUN_LVM, THIN_BLOCKS } from "../../src/storage/thin/programs.ts";
@@ -113,6 +114,15 @@ const SSH_TIMEOUT_MS = 5_000;
 /** The node of a process of tailmox, as the product's code knows it. */
 export function hostOf(caller: Caller, gate = openGate(noJournal)): Host {
   return openHost(transportOf(caller, caller.node.name, caller.node), gate, noJournal);
+}
+
+/** A command's `context.host`, which is not called after its node. */
+export function contextHostOf(caller: Caller, gate: Gate): Host {
+  return openHost(
+    { ...transportOf(caller, caller.node.name, caller.node), name: THIS_HOST },
+    gate,
+    noJournal,
+  );
 }
 
 const ROOT_KEYS = "/etc/pve/priv/authorized_keys";

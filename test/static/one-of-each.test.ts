@@ -188,6 +188,14 @@ test.each(RULES.map((rule) => [rule.what, rule] as const))("there is one place f
   expect(allowed.filter((path) => !users.some((file) => file.startsWith(path)))).toEqual([]);
 });
 
+// Features compare `cluster.here.name` with node names, and a command's `context.host` is called "this host".
+test("every command opens its cluster with openOwnCluster", () => {
+  const openers = sources.filter(
+    ({ file, code }) => /^(?:commands|cli)\//.test(file) && /\bopenCluster\(/.test(code),
+  );
+  expect(openers.map(({ file }) => file)).toEqual(["cli/run.ts"]);
+});
+
 test("each unit has one installer, which its part and any command share", () => {
   const count = (code: string) => code.match(/\binstallUnit\(writer, \{\s*files\b/g)?.length ?? 0;
   expect(sources.filter(({ code }) => count(code) > 1).map(({ file }) => file)).toEqual([]);

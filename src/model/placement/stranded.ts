@@ -53,8 +53,7 @@ export async function strandedGuests(
   );
   const nodes = await Promise.all(
     [...remaining].map(([name, host]) => {
-      // The local host may be called "this host", but jobs, storages and paths need its node name.
-      if (typeof host !== "string") return readNodeFacts({ ...host, name }, guests);
+      if (typeof host !== "string") return readNodeFacts(host, guests);
       return {
         ...parseNodeFacts(name, new Map()),
         volumes: new Map(cluster.storages.map(({ id }) => [id, host])),

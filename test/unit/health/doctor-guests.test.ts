@@ -2,7 +2,6 @@ import { expect, test } from "bun:test";
 import { listReplicas } from "../../../src/guests/replication/list.ts";
 import { listLines } from "../../../src/guests/replication/list-lines.ts";
 import { diagnoseCluster, repairCluster } from "../../../src/health/doctor.ts";
-import { openCluster } from "../../../src/model/cluster.ts";
 import { ADJUSTMENTS_STATE } from "../../../src/model/records/adjustments.ts";
 import { decodeFailover } from "../../../src/model/records/failover-format.ts";
 import { isOpen } from "../../../src/model/records/failovers.ts";
@@ -13,9 +12,7 @@ import { failing, failover, records } from "../guests/failover/on-simulator.ts";
 const CONFIG = "/etc/pve/nodes/pve1/qemu-server/100.conf";
 
 async function findings(sim: Simulator, ids = /^guest/) {
-  const { findings } = await sim.run("pve3", (cluster) =>
-    diagnoseCluster(openCluster({ ...cluster.here, name: "this host" }), 8_000),
-  );
+  const { findings } = await sim.run("pve3", (cluster) => diagnoseCluster(cluster, 8_000));
   return findings.filter(({ id }) => ids.test(id));
 }
 
@@ -95,11 +92,7 @@ test("--fix copies a missing hookscript, and leaves HA armed", () =>
     append(sim, "/var/lib/vz/snippets/hook.sh", "#!/bin/sh\n");
     sim.node("pve2").write("/var/lib/vz/snippets/other", "");
     await sim.run("pve3", (cluster, ui) =>
-      repairCluster(
-        openCluster({ ...cluster.here, name: "this host" }),
-        { withinMs: 8_000, yes: true, dryRun: false },
-        ui,
-      ),
+      repairCluster(cluster, { withinMs: 8_000, yes: true, dryRun: false }, ui),
     );
     expect(sim.node("pve2").read("/var/lib/vz/snippets/hook.sh")).toBe("#!/bin/sh\n");
     expect(await findings(sim)).toEqual([]);

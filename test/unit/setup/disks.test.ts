@@ -3,7 +3,6 @@
 import { expect, test } from "bun:test";
 import { listReplicas } from "../../../src/guests/index.ts";
 import { diagnoseCluster, repairCluster } from "../../../src/health/doctor.ts";
-import { type Cluster, openCluster } from "../../../src/model/cluster.ts";
 import { STAGES } from "../../../src/setup/setup.ts";
 import { DEFAULT_STORAGES, type Home, loadHome, runsWithOwnData } from "../../sim/homes.ts";
 import { configOn } from "../../sim/programs/guests.ts";
@@ -28,16 +27,10 @@ const HOME: Home = {
 
 const onHdd = (sim: Simulator) =>
   ["100", "101", "102"].filter((id) => configOn(sim.node("pve1"), id).text.includes("hdd:"));
-/** The command `doctor` does not call its host by the node name. */
-const asDoctor = ({ here }: Cluster) => openCluster({ ...here, name: "this host" });
 const fix = (sim: Simulator, yes: boolean) =>
-  sim.run(
-    "pve1",
-    (cluster, ui) => repairCluster(asDoctor(cluster), { yes, dryRun: false, withinMs: 8_000 }, ui),
-    {
-      ask: user(true),
-    },
-  );
+  sim.run("pve1", (cluster, ui) => repairCluster(cluster, { yes, dryRun: false, withinMs: 8_000 }, ui), {
+    ask: user(true),
+  });
 
 test(
   "Enter moves an EFI disk, and never stops a container",
@@ -87,7 +80,7 @@ test(
     simulate(PAIR, async (sim) => {
       await loadHome(sim, HOME);
       const movable = async () =>
-        (await sim.run("pve1", (cluster) => diagnoseCluster(asDoctor(cluster), 8_000))).findings.flatMap(
+        (await sim.run("pve1", (cluster) => diagnoseCluster(cluster, 8_000))).findings.flatMap(
           ({ id, guest }) => (id === "disk-movable" ? (guest ?? "") : []),
         );
       expect(await movable()).toEqual([]);

@@ -27,7 +27,7 @@ async function dissolveAsTheManualSays(sim: Simulator): Promise<void> {
   for (const line of await commandsUnder("uninstall", "2. Dissolve the cluster")) {
     const [, command, node = ""] = /^tailmox (leave|undo) +# on (\w+)$/.exec(line) ?? [];
     if (command === "leave") await sim.run(node, (cluster, ui) => leaveCluster(cluster, options, ui));
-    else await sim.run(node, ({ here }, ui) => undo(here, options, ui));
+    else await sim.run(node, (_, ui) => undo(ui.host, options, ui));
   }
 }
 

@@ -60,8 +60,7 @@ export async function typeSetup(sim: Simulator, node: SimNode, guide: Guide, fla
     using _beacon = spyOn(beacon, "startBeacon").mockImplementation(async () => beaconOn(node));
     using _askpass = spyOn(askpass, "offerPassword").mockResolvedValue({});
     using _run = spyOn(run, "changeHere").mockImplementation(async (_command, _flags, work) => {
-      const host = { ...here, name: "this host" };
-      const { outcome, lines } = await work({ ...ui, host, journal, screen, progress: screen, guide });
+      const { outcome, lines } = await work({ ...ui, journal, screen, progress: screen, guide });
       screen.say(lines.join("\n"));
       seen.outcome = outcome;
       return 0;

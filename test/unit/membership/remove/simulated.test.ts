@@ -1,7 +1,7 @@
 import { describe, expect, test } from "bun:test";
 import type { Ui } from "../../../../src/host/ui.ts";
 import { type RemoveOptions, removeFromCluster } from "../../../../src/membership/remove/remove.ts";
-import { type Cluster, openCluster } from "../../../../src/model/cluster.ts";
+import type { Cluster } from "../../../../src/model/cluster.ts";
 import { MASTER_CONF } from "../../../sim/database.ts";
 import { failEachCommand } from "../../../sim/fail-each.ts";
 import { killAtEachChange, type Simulator, simulate } from "../../../sim/simulator.ts";
@@ -11,8 +11,7 @@ const remove =
   (node: string, options: Partial<RemoveOptions> = {}) =>
   (cluster: Cluster, ui: Ui) =>
     removeFromCluster(
-      // The command does not name its own host after the node.
-      openCluster({ ...cluster.here, name: "this host" }),
+      cluster,
       { node, yes: true, dryRun: false, acceptRisks: [], plane: undefined, ...options },
       ui,
     );

@@ -221,7 +221,7 @@ describe("a join with the same name and the same VMID", () => {
       expect(running(host)).toEqual(["101", "200"]);
       sim.interceptors.push((line) => (line.includes("serve status") ? { stdout: "{}" } : undefined));
       const options = { yes: true, dryRun: false, tailscale: false, acceptRisks: [], rename: "pve1" };
-      await sim.run("host", ({ here }, ui) => undo(here, options, ui));
+      await sim.run("host", (_, ui) => undo(ui.host, options, ui));
       expectNamed(host, "pve1", /host\.fw/);
       expect(running(host)).toEqual(["101", "200"]);
     }));

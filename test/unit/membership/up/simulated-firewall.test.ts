@@ -117,7 +117,7 @@ test.each(["100.64.0.9", "fd7a:115c:a1e0::9"])("undo restores host.fw, but does 
     prepare(sim, ON);
     await runUp(sim, "pve1", { staging: true });
     const revert = (...acceptRisks: "lose-ssh"[]) =>
-      sim.run("pve1", ({ here }, ui) => undo(here, { ...YES, tailscale: false, acceptRisks }, ui));
+      sim.run("pve1", (_, ui) => undo(ui.host, { ...YES, tailscale: false, acceptRisks }, ui));
     sim.interceptors.unshift((line) =>
       line === "pve1: who" ? { stdout: `root pts/0 (${from})\n` } : undefined,
     );

@@ -52,8 +52,8 @@ function install(sim: Simulator, paths: readonly string[]): void {
 const present = (sim: Simulator, paths: readonly string[]) =>
   paths.filter((path) => sim.node("pve1").read(path) !== undefined);
 
-const runUndo: Work<{ outcome: string }> = ({ here }, ui) =>
-  undo(here, { tailscale: false, acceptRisks: [], yes: true, dryRun: false }, ui);
+const runUndo: Work<{ outcome: string }> = (_, ui) =>
+  undo(ui.host, { tailscale: false, acceptRisks: [], yes: true, dryRun: false }, ui);
 
 test("undo removes exactly what the registry says, even if it is killed after any change", async () => {
   const kills = await killAtEachChange(HOST, async (sim, interrupted) => {

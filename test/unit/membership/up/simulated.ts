@@ -34,7 +34,7 @@ export function upWork(sim: Simulator, more: Partial<UpOptions> = {}): Work<UpRe
     ...more,
   };
   return ({ here }, ui) =>
-    up(here, options, { ...ui, startBeacon: async () => beaconOn(sim.node(here.name)) });
+    up(ui.host, options, { ...ui, startBeacon: async () => beaconOn(sim.node(here.name)) });
 }
 
 /** Runs `tailmox up --yes`. With `ask`, it runs without --yes. */

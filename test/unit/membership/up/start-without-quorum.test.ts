@@ -160,7 +160,7 @@ test("undo removes the unit of a failed join", () =>
     await codeOf(runUp(sim, "pve2", { ...ALL, joinTimeoutMs: 10_000 }));
     expect(hasUnit(sim, "pve2")).toBe(true);
     sim.interceptors.push((line) => (line.endsWith("serve status --json") ? { stdout: "{}" } : undefined));
-    await sim.run("pve2", ({ here }, ui) => undo(here, { ...YES, tailscale: false }, ui));
+    await sim.run("pve2", (_, ui) => undo(ui.host, { ...YES, tailscale: false }, ui));
     expect(hasUnit(sim, "pve2")).toBe(false);
   }));
 

@@ -62,8 +62,8 @@ test("undo refuses on both nodes of a job, until its advice has been followed", 
           ? { stdout: JSON.stringify([{ ifname: "vmbr0", addr_info: [{ local, prefixlen: 24 }] }]) }
           : undefined;
       });
-      const undoing: Work<unknown> = ({ here }, ui) =>
-        undo(here, { yes: true, dryRun: false, tailscale: false, acceptRisks: [] }, ui);
+      const undoing: Work<unknown> = (_, ui) =>
+        undo(ui.host, { yes: true, dryRun: false, tailscale: false, acceptRisks: [] }, ui);
       for (const name of ["pve1", "pve2"])
         expect(await errorOf(sim.run(name, undoing))).toMatchObject({
           code: "E_COPY_IN_THE_WAY",
