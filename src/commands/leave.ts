@@ -1,6 +1,7 @@
 import { changeFlags, defineCommand } from "../cli/command.ts";
 import { riskFlag } from "../cli/flags.ts";
 import { changeHere, DRY_RUN, openOwnCluster } from "../cli/run.ts";
+import { footprintLines } from "../health/footprint.ts";
 import { type LeaveResult, leaveCluster } from "../membership/leave/leave.ts";
 
 export const leaveCommand = defineCommand({
@@ -41,9 +42,16 @@ Examples:
   },
 });
 
-function closing({ outcome, node, cluster, copies }: LeaveResult): string[] {
+function closing({ outcome, node, cluster, copies, leftovers = [], leftoversError }: LeaveResult): string[] {
   if (outcome === "dry run") return ["", DRY_RUN];
   return [
+    ...(leftovers.length > 0 ? ["", ...footprintLines(node, leftovers)] : []),
+    ...(leftoversError === undefined
+      ? []
+      : [
+          "",
+          `!! What tailmox keeps in the pools is unknown: ${leftoversError}. Check with: tailmox doctor --space`,
+        ]),
     "",
     `${node} has left "${cluster}" and is now standalone.`,
     `Configuration backup: ${copies}`,

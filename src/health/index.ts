@@ -3,6 +3,7 @@
 export { needsTailnetForQuorum } from "./checks/reboot.ts";
 export { diagnose } from "./diagnose.ts";
 export type { Finding } from "./finding.ts";
+export { readFootprint } from "./footprint.ts";
 export {
   assessProtection,
   fixesOf,

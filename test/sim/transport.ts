@@ -2,7 +2,7 @@ import { readFileSync } from "node:fs";
 import { basename, join } from "node:path";
 import { Glob } from "bun";
 import { UserError } from "../../src/errors.ts";
-import { openGate } from "../../src/host/gate.ts";
+import { type Gate, openGate } from "../../src/host/gate.ts";
 import type { Argv, Host, StreamingProcess, Transport, Watch } from "../../src/host/host.ts";
 import { openHost } from "../../src/host/host.ts";
 import { THIS_HOST } from "../../src/host/local.ts";

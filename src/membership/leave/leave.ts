@@ -10,7 +10,6 @@ import { hindranceTo, refuseFor } from "../../model/activity/rules.ts";
 import type { Cluster } from "../../model/cluster.ts";
 import { assertSameNodes } from "../../model/membership.ts";
 import { failoversWith } from "../../model/records/failover-file.ts";
-import { type FailoverRecord, isOpen, isRestorePoint, nameOf } from "../../model/records/failovers.ts";
 import { readHolds } from "../../model/records/holds.ts";
 import { LEAVE_STATE, type Leaving } from "../../model/records/leave.ts";
 import { readMigrationRecords } from "../../model/records/migration.ts";
@@ -24,6 +23,7 @@ import { type ClusterStatus, sameName } from "../../pve/types.ts";
 import { isListed } from "../remove/forget-node.ts";
 import { type Contact, connectAll, findContact, type NoContact, readLeaveFacts } from "./facts.ts";
 import { planLeaving } from "./plan.ts";
+import { hasRecord, type Leftovers, readLeftovers } from "./saved-data.ts";
 import { isStandalone } from "./standalone.ts";
 
 interface LeaveOptions extends Consent {
@@ -31,7 +31,7 @@ interface LeaveOptions extends Consent {
 }
 
 /** The `result` of `tailmox leave --json`. */
-export interface LeaveResult {
+export interface LeaveResult extends Leftovers {
   readonly outcome: "left" | "dry run";
   readonly node: string;
   readonly cluster: string;
@@ -78,7 +78,7 @@ export async function leaveCluster(cluster: Cluster, options: LeaveOptions, ui: 
   await verify(here, node, contact);
   const change = { what: "delete the record of the unfinished leave", undo: "nothing" };
   await cluster.state(LEAVE_STATE).update(change, () => undefined);
-  return { outcome: "left", ...result };
+  return { outcome: "left", ...result, ...(await readLeftovers(cluster, node)) };
 }
 
 /** Throws if this node must not leave. Returns undefined if it is the only node, or if no contact was accepted as a risk. */
@@ -91,10 +91,16 @@ async function contactFor(
   const { here } = cluster;
   const ceph = (await here.text("/etc/pve/ceph.conf")) === undefined ? undefined : hasCeph(leaving.node);
   const found = status.members.length === 1 ? undefined : await findContact(cluster, leaving, status);
-  if (found && "host" in found) {
-    // An interrupted run that has stopped pmxcfs is past the replicas. The loss of quorum has caused new holds, which
-    // nothing can release before this host is standalone.
-    const isMounted = (await here.text("/etc/pve/.members").catch(() => "")) !== undefined;
+  // An interrupted run that has stopped pmxcfs is past the replicas. The loss of quorum has caused new holds, which
+  // nothing can release before this host is standalone.
+  const isMounted = (await here.text("/etc/pve/.members").catch(() => "")) !== undefined;
+  if (!found) {
+    // The records end with the cluster, and without them no command could restore the saved data.
+    const failovers = isMounted ? await failoversWith(here, leaving.node) : [];
+    throwAll([ceph, ...failovers.map(hasRecord), ...(isMounted ? await busyGuests(here, leaving.node) : [])]);
+    return undefined;
+  }
+  if ("host" in found) {
     const owners = isMounted ? await readGuestNumbers(found.host) : undefined;
     const failovers = await failoversWith(found.host, leaving.node, owners);
     const held = (isMounted ? await readHolds(here) : []).filter(
@@ -102,7 +108,7 @@ async function contactFor(
     );
     throwAll([
       ceph,
-      ...failovers.map(hasFailover),
+      ...failovers.map(hasRecord),
       ...held.map((hold) => mayHaveData(leaving.node, hold)),
       ...(owners ? await undecidedGuests(cluster, leaving.node, owners) : []),
       ...(owners ? await unfinishedHandovers(found, leaving.node, [...owners.keys()]) : []),
@@ -112,7 +118,7 @@ async function contactFor(
     return found;
   }
   // A host that is standalone and rejected has left already, and was interrupted just before the end.
-  const isMeant = !found || (found.refused && (await isStandalone(here))) || acceptRisks.includes("alone");
+  const isMeant = (found.refused && (await isStandalone(here))) || acceptRisks.includes("alone");
   throwAll([ceph, isMeant ? undefined : noContact(leaving.node, status.name, found)]);
   return undefined;
 }
@@ -211,26 +217,6 @@ async function verify(here: Host, node: string, contact: Contact | undefined): P
   throw new UserError("E_VERIFY_FAILED", `${node} has not left yet: ${wrong.join(", ")}`, {
     likely: "another program changed the cluster at the same time",
     fix: "run tailmox leave on this node again to resume",
-  });
-}
-
-function hasFailover(failover: FailoverRecord): UserError {
-  if (isRestorePoint(failover)) {
-    const { guest, cause } = failover;
-    const data =
-      cause === "deleted"
-        ? `the disks of the deleted guest ${guest}`
-        : `the state of guest ${guest} from before a ${cause === "migration" ? cause : "restore"}`;
-    return new UserError("E_COPY_IN_THE_WAY", `the cluster still keeps ${data}`, {
-      likely: "that restore point involves this node, and could not be used once the node has left",
-      fix: `restore it if you need it, and then delete it: tailmox restore ${guest} --list`,
-    });
-  }
-  return new UserError("E_COPY_IN_THE_WAY", `the failover of guest ${failover.guest} is not finished`, {
-    likely: `leaving deletes replicas, and with them the guest's unreplicated changes on ${failover.fromNode}`,
-    fix: isOpen(failover)
-      ? "wait until tailmox failover (without arguments) shows that the unreplicated changes are saved"
-      : `copy what you need from the unreplicated changes, then delete them permanently: tailmox failover --unreplicated ${nameOf(failover)} --delete`,
   });
 }
 

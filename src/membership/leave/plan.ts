@@ -47,6 +47,7 @@ import { type Parting, planStartUnitRemoval } from "../shared-steps.ts";
 import { readRootKey } from "../steps/authorize.ts";
 import { type Contact, connectAll } from "./facts.ts";
 import { planQdeviceOfLeave, type QdeviceOfLeave } from "./qdevice.ts";
+import { savedDataWarnings } from "./saved-data.ts";
 import { isStandalone, leaveHere, makeKeys } from "./standalone.ts";
 import { planThinJobs } from "./thin-jobs.ts";
 
@@ -106,7 +107,7 @@ export async function planLeaving(
           ]),
       ...(migration.kind === "revert" ? [`On ${node} only, this will also ${migration.title}.`] : []),
       ...(migration.kind === "unknown" ? [migration.warning] : []),
-      ...(contact ? await leftDiskWarnings(contact.host, leaving) : []),
+      ...(await (contact ? leftDiskWarnings(contact.host, leaving) : savedDataWarnings(here, node))),
       ...network.warnings,
       ...(there?.warnings ?? []),
       ...thin.warnings,

@@ -114,14 +114,21 @@ export function adviceByName(facts: Records, volume: NamedVolume): FootprintAdvi
   return undefined;
 }
 
-export function adviceForSaved({ switches, failovers }: Records, volume: NamedVolume): FootprintAdvice {
+export function adviceForSaved(
+  { config, switches, failovers }: Records,
+  volume: NamedVolume,
+): FootprintAdvice {
   const { name, guest } = volume;
   const change = switches.find((one) => one.guest === guest && one.stage === "switching");
   if (change)
     return advice("unfinished", `the unfinished restore of guest ${guest}`, "finish it", undoCommand(change));
   const record = failovers.find((one) => basename(name).startsWith(`${SAVED_PREFIX}${nameOf(one)}-`));
   if (record) return adviceForRecord(record);
-  return parseVolume(name)?.savedMs
+  const isDated = parseVolume(name)?.savedMs !== undefined;
+  // The service that would record it again does nothing on a standalone host.
+  if (isDated && config.members.size === 0)
+    return destroy("saved", `saved data of guest ${guest}, which may exist nowhere else`, volume);
+  return isDated
     ? advice(
         "saved",
         `saved data of guest ${guest} whose record is lost`,

@@ -196,8 +196,12 @@ function note(node: SimNode): string {
 function uninstall(node: SimNode): string | undefined {
   if (!node.isStandalone && node.files.has(SET_ASIDE_STATE.path))
     throw new Exit(`${PERIODS} has changes to /etc/pve that exist only there. See: tailmox doctor`);
-  if ([...node.volumes.values()].some(({ snapshots }) => snapshots.some(({ holds }) => holds.size > 0)))
-    return undefined;
+  const held = [...node.volumes.values()].flatMap(({ snapshots }) =>
+    snapshots.filter(({ holds }) => holds.size > 0),
+  );
+  // The script also destroys its own snapshots, which is not simulated.
+  if (held.some(({ name }) => !node.isStandalone || /^(?:tailmox-lost|recv)-/.test(name))) return undefined;
+  for (const { holds } of held) holds.delete("tailmox");
   for (const unit of ["tailmox-protect.service", COMPARE]) {
     stopUnit(node, unit);
     if (node.read(`/etc/systemd/system/${unit}`)) node.write(`/etc/systemd/system/${unit}`, undefined);

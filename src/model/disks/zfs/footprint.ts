@@ -101,7 +101,9 @@ function adviceForSnapshot(
   const target = [...config.members.keys()].find((one) => name.startsWith(initialSyncPrefix(one)));
   if (isOwn && target && target !== node) return cancelSync(guest, target);
   const clone = facts.volumes.find(({ origin }) => origin === path);
-  if (clone && parseVolume(clone.name)?.kind === "saved" && isHeld) return adviceForSaved(facts, clone);
+  // On a standalone host, saved data without a record is deleted with zfs, which releases no hold.
+  if (clone && parseVolume(clone.name)?.kind === "saved" && isHeld && config.members.size > 0)
+    return adviceForSaved(facts, clone);
   if (isHeld) {
     const command = `zfs release ${HOLD_TAG} ${quote(path)}`;
     return advice("hold", "a hold that no record explains", "let its snapshot be deleted", command);

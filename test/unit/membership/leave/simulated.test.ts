@@ -98,7 +98,7 @@ describe("leave refuses", () => {
           "/etc/pve/tailmox-takeovers.json",
           JSON.stringify({ schemaVersion: 1, takeovers: [failover], rehearsals: [] }),
         );
-      return refused(sim, /failover of guest 100 is not finished/);
+      return refused(sim, /still has a notice about guest 100/);
     }));
 
   test("while it receives the unreplicated changes of one of its guests", () =>
