@@ -10,7 +10,7 @@ import { ownVolumes } from "../../model/disks/names.ts";
 import { diskOf } from "../../model/guests/left-out.ts";
 import { type AdjustmentRecord, isRecordOf, readAdjustments } from "../../model/records/adjustments.ts";
 import { readFailovers } from "../../model/records/failover-file.ts";
-import { type FailoverRecord, isDisplaced, nameOf } from "../../model/records/failovers.ts";
+import { type FailoverRecord, isDisplaced, isOfOutage, nameOf } from "../../model/records/failovers.ts";
 import type { DataSwitch } from "../../model/records/switches.ts";
 import { savedVersion } from "../../model/versions/choose.ts";
 import { findCorrections } from "../../model/versions/outdated.ts";
@@ -110,18 +110,19 @@ function findSource(
       `${shared.volid} is on shared storage, which has no state from before the failover`,
       keepPresent(returning),
     );
-  const own = failovers
-    .filter(isDisplaced)
-    .filter(
-      ({ fromNode, takenMs, backup }) =>
-        fromNode === target && (backup || takenMs > (departure?.atMs ?? 0) - RECORDING_MS),
-    );
+  const fromTarget = failovers.filter(
+    ({ fromNode, takenMs, backup }) =>
+      fromNode === target && (backup || takenMs > (departure?.atMs ?? 0) - RECORDING_MS),
+  );
+  const own = fromTarget.filter(isDisplaced);
   const source =
     failovers.find((one) => nameOf(one) === begun?.source) ??
     own.findLast(({ cause }) => cause === "failover") ??
     own[0];
   // A record may only say that the guest ran twice.
   if (source && (source.savedDisks.length > 0 || source.backup)) return source;
+  if (!source && guest.home === target && fromTarget.some(isOfOutage))
+    throw refusal(`it is already back on the disks that it had on ${target}`, keepPresent(returning));
   throw refusal(
     `its state from before the failover is not saved: it wrote nothing on ${target} after its last sync, or the saved changes were deleted`,
     `${keepPresent(returning)}. To go back in time, use a snapshot or a backup`,

@@ -230,7 +230,12 @@ async function closeIfGuestStays(
   if (routers.some((one) => one.guest === guest && one.isReturning && members.has(one.node))) return;
   if ((await readGuestNumbers(cluster.here)).get(guest) !== fromNode) return;
   await returnSnapshots(await cluster.config(), failed, failover);
-  if (!failover.oldDisks) return close(cluster, batch, failover);
+  if (!failover.oldDisks) {
+    // The guest has continued from its own disks, so what an interrupted save has sent is no state to which --undo may return.
+    const hasOwnDisks =
+      failover.stage !== "saved" && (await driver.listSaved([failed], failover)).length === 0;
+    return close(cluster, batch, failover, hasOwnDisks ? { failedBack: true } : undefined);
+  }
   // A second failover may have restored the guest onto this node, beside the disks that it had there before.
   const oldDisks = await keepOldDisks(await cluster.config(), failed, failover);
   await updateFailovers(cluster.here, [failover], { oldDisks });
