@@ -21,6 +21,7 @@ import {
   type SettingChange,
   writeSettings,
 } from "../settings/settings.ts";
+import { onlineNodes } from "../splits/online.ts";
 import type { Part, PartStep, RequestedPart } from "./part.ts";
 import { protectionPart } from "./protection.ts";
 
@@ -137,8 +138,10 @@ export async function settingSteps(
     usually: "usually 1 s",
     async do() {
       await writeSettings(here, differing);
-      // pmxcfs does not flush its database, so a power failure could undo what is reported as stored.
-      await syncNode(here);
+      // pmxcfs does not flush its database, so a power failure could undo what is reported as stored. That holds for each
+      // node, because one that boots alone with quorum may keep its database when the nodes meet.
+      const others = (await onlineNodes(cluster)).filter((node) => node !== here);
+      await Promise.all([here, ...others].map(syncNode));
       return "stored for the cluster";
     },
   };
