@@ -4,6 +4,7 @@
  * builds on the same base as before. Each action is derived from the volumes, so a second call finishes an interrupted one.
  */
 
+import { randomBytes } from "node:crypto";
 import { basename, dirname } from "node:path/posix";
 import { clock } from "../../../host/clock.ts";
 import { pollUntil } from "../../../host/run.ts";
@@ -21,9 +22,10 @@ import { isMemory, savedName } from "../names.ts";
 import { assertClosed, renameVolume, unmountVolume, versionsOfSaved } from "./clones.ts";
 import { RESTORED_TAG } from "./history.ts";
 import { findSnapshot } from "./inventory.ts";
-import { versionName } from "./layout.ts";
+import { unfinishedIn, versionName, versionTags } from "./layout.ts";
 import { readThin, type ThinNode } from "./pools.ts";
 import { keepVolume } from "./saved.ts";
+import { lvOf, readStore } from "./store.ts";
 import { SNAPSHOT_PREFIX, snapshotsOf } from "./volumes.ts";
 
 /** udev, and a container that has just stopped, keep a disk open for a moment. */
@@ -46,6 +48,8 @@ export async function exchangeVolumes(
   );
   assertClosed(node, involved(thin));
   await returnSnapshots(cluster, thin, change, wanted);
+  if (change.kind === "undelete" || change.disks.some(({ saved }) => versionsOfSaved(thin, saved).size > 0))
+    await completePoints(node, change.guest);
   for (const disk of change.disks) await exchange(node, thin, change, disk, wanted.settings.has("rootfs"));
 }
 
@@ -127,6 +131,26 @@ async function returnSnapshots(cluster: Cluster, thin: ThinNode, change: DataSwi
     const renamed = wanted.sections.get(sameSnapshotIn(wanted, then, name) ?? "");
     const [from, to] = [settings, renamed].map((one) => datasetIn(storages, one?.get("vmstate") ?? ""));
     if (from && to && from !== to && isMemory(to)) await renameVolume(node, savedName(source, from), to);
+  }
+}
+
+/**
+ * Saved data has only those disks of a point that the replica had. No command would list or prune the rest of such a
+ * point, so it becomes a version of its own.
+ */
+async function completePoints(node: PveNode, guest: string): Promise<void> {
+  const points = unfinishedIn((await readStore(node)).lvs, guest).filter(({ kind }) => kind === "point");
+  const isIdentity = (tag: string) => /^tmx\.(?:guid|id|index|diskCount)=/.test(tag);
+  // An interrupted call leaves two IDs under one name.
+  for (const parts of Map.groupBy(points, ({ name }) => name).values()) {
+    const [first] = parts;
+    const disks = parts.flatMap((part) => part.disks);
+    if (!first || disks.some(({ isPartial }) => isPartial)) continue;
+    const label = { ...first, id: randomBytes(16).toString("hex"), diskCount: disks.length };
+    for (const [index, { lv }] of disks.entries()) {
+      const add = versionTags(label, index).filter(isIdentity);
+      await tagLv(node, lvOf(lv), { add, remove: lv.tags.filter(isIdentity) });
+    }
   }
 }
 
