@@ -19,7 +19,10 @@ export function disklessFindings({ cluster, guests }: GuestConfigs, nodes: reado
     // A rollback removes a disk for a moment.
     if (settings.has("lock")) return [];
     const jobs = jobsOfGuest(cluster, guest);
-    const found = atThinReplica(guest, jobs, nodes, cluster.storages) ?? withoutDatasets(guest, jobs, nodes);
+    const found =
+      atThinReplica(guest, jobs, nodes, cluster.storages) ??
+      withoutThinVolumes(guest, nodes, cluster.storages) ??
+      withoutDatasets(guest, jobs, nodes);
     return found ? [{ id: "guest-diskless", level: "danger", guest: id, members: [home], ...found }] : [];
   });
 }
@@ -52,12 +55,32 @@ function atThinReplica(
   };
 }
 
+function withoutThinVolumes(
+  guest: GuestSetup,
+  nodes: readonly NodeFacts[],
+  storages: readonly Section[],
+): Explanation | undefined {
+  const names = guest.disks
+    .flatMap(({ dataset }) => dataset ?? [])
+    .filter((name) => isThin(name) && !isCloudInitName(name));
+  if (names.length === 0) return undefined;
+  const listed = nodes.map((node) => ({ name: node.name, thin: thinFactsOf(storages, node, [guest]) }));
+  const own = listed.find(({ name }) => name === guest.home)?.thin;
+  if (!names.every((name) => own?.pools.has(dirname(name)) && !own.volumes.has(name))) return undefined;
+  const [holder, another] = listed.filter(({ thin }) =>
+    names.every((name) => thin?.volumes.get(name)?.needsPromotion === false),
+  );
+  // Nothing says which of two sets of disks is the newer one.
+  if (!holder || another || listed.some(({ thin }) => !thin)) return undefined;
+  return withoutDisks(guest, holder.name);
+}
+
 function withoutDatasets(
   guest: GuestSetup,
   jobs: readonly ReplicationJob[],
   nodes: readonly NodeFacts[],
 ): Explanation | undefined {
-  const { home, title, disks } = guest;
+  const { home, disks } = guest;
   // Even a start that fails for lack of the other disks creates a cloud-init drive.
   const names = disks
     .flatMap(({ dataset }) => dataset ?? [])
@@ -76,13 +99,15 @@ function withoutDatasets(
     }))
     // The node that has sent the last sync also has what was written afterwards.
     .sort((a, b) => b.syncedMs - a.syncedMs || Number(a.isTarget) - Number(b.isTarget));
-  return (
-    newest && {
-      what: `${title} cannot start, because ${home} has none of its disks`,
-      why: "The configuration was probably moved by HA or by hand, or /etc/pve was restored to an earlier state.",
-      fix: moveAdvice(guest, newest.name),
-    }
-  );
+  return newest && withoutDisks(guest, newest.name);
+}
+
+function withoutDisks(guest: GuestSetup, holder: string): Explanation {
+  return {
+    what: `${guest.title} cannot start, because ${guest.home} has none of its disks`,
+    why: "The configuration was probably moved by HA or by hand, or /etc/pve was restored to an earlier state.",
+    fix: moveAdvice(guest, holder),
+  };
 }
 
 function moveAdvice(guest: GuestSetup, node: string): string {
