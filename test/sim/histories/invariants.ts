@@ -186,7 +186,10 @@ export class Invariants {
       command === "recover --keep" ||
       (command === "leave" && on.length <= 2) ||
       (command === "up" && on.length === 1);
-    const stop = sim.clock.every(2_000, () => mayInterrupt || check());
+    // The plan of an upgrade says that the other node is read-only while the primary one restarts.
+    const plans = () => sim.logged(/ is at the primary site, so the other node is read-only/).length;
+    const earlier = plans();
+    const stop = sim.clock.every(2_000, () => mayInterrupt || plans() > earlier || check());
     if ((await running.finally(stop)) === "completed") check();
   }
 

@@ -12,9 +12,14 @@ export async function assertNoLostPause(sim: Simulator): Promise<void> {
   if (!node) return;
   const isSyncing = (job: string) =>
     sim.nodes.some(({ files }) => files.get(QUEUE_FILE)?.includes(`"${job.split("-")[0]}"`));
+  const conflicts = node.read(CONFLICTS_STATE.path) ?? "";
+  // A root that is rolled back to the time of a failover brings its pause back, and `doctor` asks about its record.
+  const isAskedAbout = (job: string) =>
+    conflicts.includes(`"${job}"`) ||
+    (sim.logged(/^-- roll back a root/).length > 0 &&
+      new RegExp(`takeovers\\W+${job.split("-")[0]}\\b`).test(conflicts));
   const disabled = allJobsOf(node.db).filter(
-    (job) =>
-      isOn(job, "disable") && !isSyncing(job.id) && !node.read(CONFLICTS_STATE.path)?.includes(`"${job.id}"`),
+    (job) => isOn(job, "disable") && !isSyncing(job.id) && !isAskedAbout(job.id),
   );
   const ignored = parseSections(node.read(HA_RESOURCES) ?? "").filter(
     (one) => setting(one, "state") === "ignored",

@@ -127,11 +127,14 @@ export class StepInvariants {
     if (ids.some(isLacking)) await this.sim.wait(70_000);
     const lacking = ids.filter(isLacking);
     const findings = lacking.length > 0 ? await diagnose() : [];
+    // The owner can go back to an /etc/pve in which a failover had disabled the job.
+    const isRolledBack = this.sim.logged(/^-- (?:restore config\.db|roll back a root)/).length > 0;
     const silent = lacking.find(
       (id) =>
         !findings.some(
           (one) =>
-            isExplanation(one, this.sim.logged(new RegExp(`^-- mv ${id} `)).length > 0) &&
+            (isExplanation(one, this.sim.logged(new RegExp(`^-- mv ${id} `)).length > 0) ||
+              (isRolledBack && one.id === "replication-disabled")) &&
             one.what.includes(id),
         ),
     );

@@ -92,8 +92,9 @@ export class Writes {
     const id = /-(\d+)-disk/.exec(name)?.[1] ?? "";
     if (
       sim.runningOn(id).length > 0 ||
-      sim.logged(new RegExp(`HA recovers \\w+:${id}|^-- ${node.hasZfsPool ? "mv" : "move by hand"} ${id}`))
-        .length === 0
+      sim.logged(
+        new RegExp(`HA recovers \\w+:${id}|^-- (?:mv${node.hasZfsPool ? "" : "|move by hand"}) ${id}`),
+      ).length === 0
     )
       return false;
     const owner = sim.nodes.find((one) => one.name === node.db.guests.get(id)?.node);

@@ -212,6 +212,40 @@ const FOUND: Record<string, History> = {
     ],
     dismisses: true,
   },
+  "--undo does not return to half-saved changes after a second failover has brought the guest back to its disks":
+    {
+      nodes: 2,
+      primary: "pve2",
+      guests: [{ kind: "unreplicated disk", replicas: 1 }],
+      events: [
+        "site loses internet",
+        "failover",
+        "heal",
+        "crash",
+        "failover",
+        "boot",
+        "wait",
+        "failback --undo",
+      ],
+    },
+  "a setting survives a power failure of another node, which then has quorum alone": {
+    nodes: 2,
+    primary: "pve1",
+    guests: VM,
+    settings: { everyS: 20 },
+    startMode: "all",
+    events: [
+      { kind: "set the start mode", node: 7, other: 5, guest: 1, seconds: 4 },
+      { kind: "isolated boot", node: 0, other: 2, guest: 1, seconds: 66 },
+      "heal",
+    ],
+  },
+  "an upgrade may take the quorum away while the primary node restarts": {
+    nodes: 2,
+    primary: "pve1",
+    guests: VM,
+    events: [{ kind: "follow doctor", node: 7, other: 0 }],
+  },
   // These depend on the exact timing of their seeds.
   "a second failover from a node keeps the record of the disks that the first one left there":
     historyOf(9618),
