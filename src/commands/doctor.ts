@@ -15,6 +15,7 @@ import { readLeftPoints } from "../guests/index.ts";
 import { repairCards } from "../guests/network/rewire.ts";
 import { type Diagnosis, diagnoseCluster, isSerious, repairCluster } from "../health/doctor.ts";
 import { footprintLines, readFootprint } from "../health/footprint.ts";
+import { MEASURE_WITHIN_MS } from "../model/versions/cost.ts";
 
 export const doctorCommand = defineCommand({
   name: "doctor",
@@ -53,7 +54,7 @@ Examples:
     if (flags.space) {
       const cluster = await openOwnClusterReadOnly(flags);
       const node = await cluster.ownName();
-      const items = await readFootprint(cluster, node);
+      const items = await readFootprint(cluster, node, MEASURE_WITHIN_MS);
       printResult(flags.json, { node, items }, footprintLines(node, items));
       return 0;
     }

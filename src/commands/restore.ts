@@ -15,6 +15,7 @@ import { resolveGuest } from "../model/names.ts";
 import { readOpenSwitches } from "../model/records/switches.ts";
 import { NO_SCHEDULE, RESTORE_POINTS } from "../model/settings/keys.ts";
 import { readSettings } from "../model/settings/settings.ts";
+import { readCosts } from "../model/versions/cost.ts";
 import { readAllVersions } from "../model/versions/list.ts";
 
 const restoreFlags = {
@@ -30,6 +31,14 @@ const restoreFlags = {
   mount: ["--mount", "show the point's files read-only"],
   unmount: ["--unmount", "unmount all of the guest's points"],
   delete: ["--delete", "delete the point permanently"],
+  keepFiles: [
+    "--keep-files <DIR>",
+    "with --delete: first archive the changed files of saved data in this directory, on the node that has the data",
+    z
+      .string()
+      .regex(/^\/[^\p{C}]*$/u, "expected an absolute path")
+      .optional(),
+  ],
   acceptRisks: riskFlag({
     "missing-data": "restore although the point lacks one of the guest's disks",
     "whole-disk": "let --delete destroy whole disks, such as those of a deleted guest",
@@ -61,6 +70,8 @@ Examples:
   tailmox restore 100 yesterday --mount
   tailmox restore 100 scheduled --delete
       deletes all of its scheduled points
+  tailmox restore 100 saved-1231-061259 --delete --keep-files /root
+      archives the changed files of saved data, and then deletes it
   tailmox restore 104
       brings the deleted guest 104 back
   tailmox config set restore-points keep-daily=7,keep-weekly=4
@@ -93,6 +104,7 @@ function assertUsage(flags: RestoreFlags, args: readonly string[]): void {
     [(flags.list || flags.unmount) && args.length > 1, "--list and --unmount take no restore point"],
     [flags.delete && args.length < 2, "name the restore point to delete"],
     [flags.acceptRisks.includes("whole-disk") && !flags.delete, "--accept-risk whole-disk needs --delete"],
+    [flags.keepFiles !== undefined && !flags.delete, "--keep-files needs --delete"],
   ] as const;
   const broken = rules.find(([isBroken]) => isBroken);
   if (!broken) return;
@@ -127,12 +139,16 @@ async function list(cluster: Cluster, guest: string | undefined, json: boolean):
   ]);
   const stored = settings.texts.get(RESTORE_POINTS.key);
   const schedule = stored === undefined || stored === NO_SCHEDULE ? undefined : plain(stored);
+  // The table of all guests shows no sizes.
+  const costs = await readCosts(cluster, found, json || guest !== undefined ? found.points : []);
   const result = {
-    points: found.points.map(pointJson),
+    points: found.points.map((one) => pointJson(one, costs)),
+    scheduledSpace: costs.scheduled,
     unsuited: listUnsuited(found),
     unknown: [...found.unknown].map(([name, why]) => ({ name, why })),
   };
-  const lines = guest === undefined ? formatGuestsWithPoints(found, schedule) : formatPoints(found, guest);
+  const lines =
+    guest === undefined ? formatGuestsWithPoints(found, schedule) : formatPoints(found, guest, costs);
   console.log(json ? envelope({ ok: true, result }) : lines.join("\n"));
   return 0;
 }
@@ -148,7 +164,16 @@ function done(result: RestoreResult): Done {
   return { outcome, result, lines: ["", ...closing(result)], failure };
 }
 
-function closing({ outcome, guest, point, node, tool, saved, volumes = [] }: RestoreResult): string[] {
+function closing({
+  outcome,
+  guest,
+  point,
+  node,
+  tool,
+  saved,
+  volumes = [],
+  archives = [],
+}: RestoreResult): string[] {
   const text = (sentence: string) => wrap(sentence, "", "");
   switch (outcome) {
     case "dry run":
@@ -187,6 +212,12 @@ function closing({ outcome, guest, point, node, tool, saved, volumes = [] }: Res
     case "unmounted":
       return ["Nothing is mounted any more."];
     case "deleted":
-      return [point === undefined ? "Those points are deleted." : `${point} is deleted.`];
+      return [
+        point === undefined ? "Those points are deleted." : `${point} is deleted.`,
+        ...archives.map(({ node, path }) => `Its files are kept on ${node}, in ${plain(path)}`),
+        ...(archives.length > 0
+          ? ["To unpack one: tar -xf ARCHIVE -C DIRECTORY. No other node has a copy."]
+          : []),
+      ];
   }
 }

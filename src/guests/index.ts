@@ -12,6 +12,7 @@ export { startPart } from "./no-quorum/part.ts";
 export { replicationPart } from "./replication/auto/part.ts";
 export { type GuestRow, listReplicas } from "./replication/list.ts";
 export { replicateAutomatically } from "./replication/replicate.ts";
+export { savedSpacePart } from "./restore/saved-space.ts";
 export { readLeftPoints, restorePointsPart } from "./restore/scheduled/part.ts";
 export { testFailoverPart } from "./scheduled-tests/part.ts";
 export { servicesPart } from "./services-part.ts";

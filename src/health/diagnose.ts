@@ -15,6 +15,7 @@ import { linkChecks } from "./checks/links.ts";
 import { nameChecks, ownName } from "./checks/names.ts";
 import { protectionChecks } from "./checks/protection.ts";
 import { rebootChecks } from "./checks/reboot.ts";
+import { savedSpaceFindings } from "./checks/saved-space.ts";
 import { recordedSettingFindings } from "./checks/settings.ts";
 import { spaceChecks } from "./checks/space.ts";
 import { unreadableFiles } from "./checks/state.ts";
@@ -52,6 +53,7 @@ export const CHECKS: readonly Check[] = [
   thinPoolFindings,
   ...instanceChecks,
   ...failoverChecks,
+  savedSpaceFindings,
   testFailoverFindings,
   mergeConflicts,
   ...protectionChecks,

@@ -2,17 +2,22 @@ import { reasonOf } from "../errors.ts";
 import { counted, size, wrap } from "../format.ts";
 import { withDeadline } from "../host/run.ts";
 import type { Cluster } from "../model/cluster.ts";
+import { costOf } from "../model/disks/advice.ts";
 import { driver } from "../model/disks/disks.ts";
 import type { FootprintItem } from "../model/disks/footprint.ts";
 import type { InspectedCluster } from "../model/inspection/inspected.ts";
 import { fillOf } from "../model/space/limits.ts";
-import { poolOf, shownName } from "../storage/volume-names.ts";
+import { isThin, poolOf, shownName } from "../storage/volume-names.ts";
 import type { Finding } from "./finding.ts";
 
-/** Everything of tailmox that takes space in a node's pools, or holds a volume there. */
-export async function readFootprint(cluster: Cluster, name: string): Promise<FootprintItem[]> {
+/** Everything of tailmox that takes space in a node's pools, or holds a volume there. It has `freedBytes` only with `measureWithinMs`. */
+export async function readFootprint(
+  cluster: Cluster,
+  name: string,
+  measureWithinMs?: number,
+): Promise<FootprintItem[]> {
   // A read-only command calls its own node "this host".
-  return driver.footprint(cluster, { ...(await cluster.node(name)), name });
+  return driver.footprint(cluster, { ...(await cluster.node(name)), name }, measureWithinMs);
 }
 
 /** The output of `tailmox doctor --space`. */
@@ -21,13 +26,21 @@ export function footprintLines(node: string, items: readonly FootprintItem[]): s
   return [
     `tailmox keeps this in the pools of ${node}:`,
     ...items.flatMap((item) => ["", ...wrap(describe(item), "- ", "  ")]),
+    "",
+    ...wrap(
+      items.every(({ freedBytes }) => freedBytes !== undefined)
+        ? "Each size is what deleting that item frees now. What several items share is freed with the last of them."
+        : "Some sizes could not be measured, for example because a sync is reading the pool. Try again later.",
+      "",
+      "",
+    ),
   ];
 }
 
-function describe({ what, names, bytes, isHeld, effect, command }: FootprintItem): string {
+function describe({ what, names, bytes, freedBytes, isHeld, effect, command }: FootprintItem): string {
   const pools = [...new Set(names.map(poolOf).map(shownName))].join(", ");
-  const amount =
-    bytes === 0 ? "" : `${names.some((name) => name.includes("@")) ? "at least " : ""}${size(bytes)} `;
+  const atLeast = bytes === 0 || names.some(isThin) ? "" : `at least ${size(bytes)} `;
+  const amount = freedBytes === undefined ? atLeast : `${size(freedBytes)} `;
   const subject = `${what.charAt(0).toUpperCase()}${what.slice(1)}`;
   return `${subject} (${amount}in ${pools}${isHeld ? ", held" : ""}).\nTo ${effect}: ${command}`;
 }
@@ -49,7 +62,7 @@ export async function withFootprint(
   );
   const isInPools = (name: string) => pools.some((pool) => name.startsWith(`${pool.name}/`));
   const late = () => new Error(`${node.name} did not answer in time`);
-  const lines = await withDeadline(readFootprint(cluster, node.name), withinMs, late).then(
+  const lines = await withDeadline(readFootprint(cluster, node.name, withinMs / 2), withinMs, late).then(
     (items) => largestOf(items.filter(({ names }) => names.some(isInPools))),
     (error: unknown) => [`What tailmox keeps there is unknown: ${reasonOf(error)}`],
   );
@@ -59,7 +72,7 @@ export async function withFootprint(
 function largestOf(items: readonly FootprintItem[]): string[] {
   // Replicas are large, but the last thing to give up.
   const rank = ({ kind }: FootprintItem) => Number(kind === "replica");
-  const omitted = items.toSorted((a, b) => rank(a) - rank(b) || b.bytes - a.bytes).slice(MOST_IN_FINDING);
+  const omitted = items.toSorted((a, b) => rank(a) - rank(b) || costOf(b) - costOf(a)).slice(MOST_IN_FINDING);
   return [
     ...items.filter((one) => !omitted.includes(one)).map((one) => `- ${describe(one).replace("\n", " ")}`),
     ...(omitted.length > 0

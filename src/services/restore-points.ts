@@ -2,6 +2,7 @@
 
 import { obstacleOf, reasonOf } from "../errors.ts";
 import { timeStamp } from "../format.ts";
+import { measureSavedData } from "../guests/restore/saved-space.ts";
 import { readDuties, retentionIn } from "../guests/restore/scheduled/duties.ts";
 import { expire, listExpired, mayExpire } from "../guests/restore/scheduled/expiry.ts";
 import { needsPoint, type PointGuest, readAgain, volumesToTake } from "../guests/restore/scheduled/guests.ts";
@@ -39,6 +40,8 @@ export async function runScheduledPoints(unguarded: Cluster): Promise<void> {
   const duties = await readDuties(cluster, node, await readSettings(cluster.here));
   // A locked guest comes first, and does not wait for commands, which may be failing at that very lock.
   for (const guest of duties.damaged) await repairGuest(cluster, guest);
+  // A full root file system must not cost the guests their points.
+  await obstacleOf(() => measureSavedData(cluster, node));
   if (duties.due.length + duties.untidy.length + duties.expired.length === 0) return;
   await waitFor(COMMAND_MS, 5_000, async () => (await nodeObstacle(cluster)) === undefined);
   // What a shorter retention frees may be the space for the next points.

@@ -4,6 +4,7 @@ import {
   replacedDisksPart,
   replicationPart,
   restorePointsPart,
+  savedSpacePart,
   servicesPart,
   startPart,
   testFailoverPart,
@@ -70,5 +71,6 @@ export const PARTS: readonly Part[] = [
 
   // Restore points and test failovers.
   { ...restorePointsPart, units: ["tailmox-restore-points.service"] },
+  { ...savedSpacePart, units: ["tailmox-restore-points.service"] },
   { ...testFailoverPart, units: ["tailmox-test-failover.service"] },
 ];

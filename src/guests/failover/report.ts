@@ -152,7 +152,7 @@ function stateOf(one: FailoverRecord): string {
     return `a second instance was stopped on ${one.fromNode}; nothing was saved`;
   // The size of a disk that is not on ZFS is not recorded.
   const bytes = one.savedDisks.reduce((sum, disk) => sum + disk.bytes, 0);
-  return `saved: ${formatSavedData(one)}${oldDisksOf(one).length > 0 ? ` on ${one.fromNode}` : ` (${size(bytes)})`}`;
+  return `saved: ${formatSavedData(one)}${oldDisksOf(one).length > 0 ? ` on ${one.fromNode}` : ` (${size(bytes)} at first)`}`;
 }
 
 /** The commands that return these guests to the nodes from which they first failed over. */

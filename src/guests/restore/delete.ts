@@ -2,16 +2,19 @@
 
 import { UserError } from "../../errors.ts";
 import { counted, size } from "../../format.ts";
+import { quote } from "../../host/ssh.ts";
 import type { Plan, Step } from "../../host/step.ts";
 import type { Cluster } from "../../model/cluster.ts";
 import { refusal } from "../../model/disks/driver.ts";
 import { hasIndependentSnapshots, removalOf } from "../../model/disks/names.ts";
 import { type FailoverRecord, isWholeDisk } from "../../model/records/failovers.ts";
 import { describePoint } from "../../model/versions/choose.ts";
+import { readCosts } from "../../model/versions/cost.ts";
 import type { DiskVersion, Version, Versions } from "../../model/versions/version.ts";
 import { type GuestSetup, readSetup } from "../../pve/guests/guest.ts";
 import { isSaved } from "../../storage/volume-names.ts";
 import { planDeletion } from "../unreplicated/saved-data.ts";
+import { type FileArchive, planKeepFiles } from "./keep-files.ts";
 import { readAgain, type ScheduledPoint } from "./scheduled/guests.ts";
 import { deletePoint, withoutNeeded } from "./scheduled/prune.ts";
 
@@ -20,7 +23,11 @@ export async function planDelete(
   cluster: Cluster,
   point: Version,
   found: Versions,
-  mayDeleteDisks: boolean,
+  {
+    acceptRisks,
+    keepFiles,
+  }: { readonly acceptRisks: readonly string[]; readonly keepFiles?: string | undefined },
+  archives: FileArchive[],
 ): Promise<Plan> {
   const { guest, saved, snapshot } = point;
   const title = `Plan: delete ${describePoint(point)} of guest ${guest}`;
@@ -34,6 +41,11 @@ export async function planDelete(
       "that would end the guest's replication",
       `to end it and delete the replica: tailmox replicate ${guest} ${point.on[0]} --remove`,
     );
+  if (!saved && keepFiles !== undefined)
+    throw refusal(
+      "--keep-files works only for saved data",
+      `to copy files from this point: tailmox restore ${guest} ${point.name} --mount`,
+    );
   if (!saved) return { title, ...(await planSnapshot(cluster, point, found)) };
   const [head, ...inside] = found.points
     .filter((one) => one.saved === saved)
@@ -45,23 +57,29 @@ export async function planDelete(
     );
   }
   const isWhole = saved.savedDisks.some(isWholeDisk) && saved.backup === undefined;
+  const kept =
+    keepFiles === undefined ? undefined : planKeepFiles(cluster, point, saved, keepFiles, archives);
+  const { steps } = await planDeletion(cluster, saved);
+  const freed = (await readCosts(cluster, found, [point])).freed.get(point);
   return {
     title,
-    steps: (await planDeletion(cluster, saved)).steps,
+    steps: [...(kept ? [kept.step] : []), ...steps],
     losses: [
-      `!! This permanently destroys ${describeSaved(point, saved)}, and frees up to ${size(point.bytes ?? 0)}.`,
+      ...(kept?.remarks ?? []),
+      `!! This permanently destroys ${describeSaved(point, saved)}${freed === undefined ? "" : `, and frees ${size(freed)}`}.`,
       ...(inside.length > 0
         ? [
             `!! These points are a part of it, and are destroyed too: ${inside.map(({ name }) => name).join(", ")}.`,
           ]
         : []),
+      ...(kept ? [] : ["To keep its changed files in an archive, add --keep-files /root."]),
     ],
     risks:
-      isWhole && !mayDeleteDisks
+      isWhole && !acceptRisks.includes("whole-disk")
         ? [
             new UserError("E_RISK", "This destroys whole disks, which may exist nowhere else", {
               likely: "no guest has this data",
-              fix: `tailmox restore ${guest} ${point.name} --delete --accept-risk whole-disk`,
+              fix: `tailmox restore ${guest} ${point.name} --delete --accept-risk whole-disk${keepFiles === undefined ? "" : ` --keep-files ${quote(keepFiles)}`}`,
             }),
           ]
         : [],

@@ -3,6 +3,7 @@
 import { alignColumns, size, wrap } from "../../format.ts";
 import { clock } from "../../host/clock.ts";
 import { plain } from "../../host/log.ts";
+import type { Costs } from "../../model/versions/cost.ts";
 import { dayOf, localTime } from "../../model/versions/times.ts";
 import type { Version, Versions } from "../../model/versions/version.ts";
 import { isSet, parseGuestConfig } from "../../pve/guests/config.ts";
@@ -19,9 +20,18 @@ const KINDS: Readonly<Record<Version["kind"], string>> = {
   backup: "backup",
 };
 
-/** A point in --json. The time is in seconds since 1970. */
-export function pointJson({ guest, name, kind, timeMs, on, bytes, isOfDeleted, ...rest }: Version) {
+/** Until when a point is kept as the one from before an unusual change. One node that keeps it is enough. */
+function keptUntilMs(point: Version): number | undefined {
+  const copies = point.kind === "scheduled" ? point.disks.flatMap((disk) => disk.copies) : [];
+  const untilMs = Math.max(0, ...copies.map(({ snapshot }) => snapshot?.keptUntilMs ?? 0));
+  return untilMs > clock.now() ? untilMs : undefined;
+}
+
+/** A point in --json. The times are in seconds since 1970. */
+export function pointJson(point: Version, costs: Costs) {
+  const { guest, name, kind, timeMs, on, bytes, isOfDeleted, ...rest } = point;
   const taken = Math.floor(timeMs / 1000);
+  const keptMs = keptUntilMs(point);
   return {
     guest,
     name,
@@ -29,6 +39,8 @@ export function pointJson({ guest, name, kind, timeMs, on, bytes, isOfDeleted, .
     taken,
     on,
     bytes: bytes ?? null,
+    freedBytes: costs.freed.get(point) ?? null,
+    keptUntil: keptMs === undefined ? null : Math.floor(keptMs / 1000),
     ofDeletedGuest: isOfDeleted,
     backup: "backup" in rest ? rest.backup.volid : null,
   };
@@ -67,16 +79,52 @@ function formatUnsuited(found: Versions): string[] {
   );
 }
 
-export function formatPoints(found: Versions, guest: string): string[] {
+function formatSpace(point: Version, { freed }: Costs): string {
+  // A backup has its size. What else was not measured may have grown to any size.
+  const bytes = point.kind === "backup" ? point.bytes : freed.get(point);
+  return bytes === undefined ? "-" : size(bytes);
+}
+
+function formatCosts({ scheduled, unknown }: Costs): string[] {
+  const amounts = scheduled.map(({ node, bytes }) => `${size(bytes)} on ${node}`);
+  return [
+    ...(amounts.length > 0
+      ? [
+          `The space is what deleting one point frees. Together, the scheduled points take ${amounts.join(" and ")}.`,
+        ]
+      : []),
+    ...[...unknown].map(([node, why]) => `The space on ${node} could not be measured: ${plain(why)}`),
+  ].flatMap((line) => wrap(line, "", ""));
+}
+
+function formatKept(point: Version): string[] {
+  const untilMs = keptUntilMs(point);
+  if (untilMs === undefined) return [];
+  return wrap(
+    `* ${point.name} is from before an unusual change, and is kept until ${localTime(untilMs)}. ` +
+      "If you cannot explain that change, check the guest before then.",
+    "",
+    "  ",
+  );
+}
+
+export function formatPoints(found: Versions, guest: string, costs: Costs): string[] {
   const { points } = found;
-  const notes = [...formatUnknown(found), ...formatUnsuited(found)];
+  const notes = [
+    ...points.flatMap(formatKept),
+    ...formatCosts(costs),
+    ...formatUnknown(found),
+    ...formatUnsuited(found),
+  ];
   if (points.length === 0) return [`Guest ${guest} has no restore points.`, ...notes];
   const row = (point: Version) => [
     point.name,
     shortTime(point.timeMs),
-    point.saved?.cause === "differed" ? "differing replica" : KINDS[point.kind],
+    point.saved?.cause === "differed"
+      ? "differing replica"
+      : KINDS[point.kind] + (keptUntilMs(point) ? " *" : ""),
     point.on.join(", ") || "-",
-    point.bytes === undefined ? "-" : size(point.bytes),
+    formatSpace(point, costs),
   ];
   const isTaken = found.guests.has(guest);
   const [own, ofDeleted] = [false, true].map((is) => points.filter(({ isOfDeleted }) => isOfDeleted === is));

@@ -25,6 +25,7 @@ import { type GuestSetup, readSetup } from "../../pve/guests/guest.ts";
 import { planBeside, planMount, planUnmount } from "./beside.ts";
 import { ALL_SCHEDULED, planDelete, planDeleteScheduled } from "./delete.ts";
 import { formatReplicas, goBackSteps } from "./go-back.ts";
+import type { FileArchive } from "./keep-files.ts";
 import { isWhole, planUndelete, undeleteSteps } from "./undelete.ts";
 import { findUnpacked, planUnpack } from "./unpack.ts";
 
@@ -35,6 +36,8 @@ export interface RestoreOptions extends Consent {
   readonly action?: "mount" | "unmount" | "delete" | undefined;
   /** The VMID of a second guest, or the new one of a deleted guest. */
   readonly as?: string | undefined;
+  /** The directory into which a deletion first archives the changed files. */
+  readonly keepFiles?: string | undefined;
   readonly acceptRisks: readonly string[];
   /** The command line as the user typed it, without "tailmox". */
   readonly command: string;
@@ -61,6 +64,7 @@ export interface RestoreResult {
   /** The guest ran before the restore, but does not run now. */
   readonly hasNotStarted?: boolean;
   readonly volumes?: readonly MountedVolume[];
+  readonly archives?: readonly FileArchive[];
 }
 
 export async function restore(cluster: Cluster, options: RestoreOptions, ui: Ui): Promise<RestoreResult> {
@@ -91,6 +95,7 @@ export async function restore(cluster: Cluster, options: RestoreOptions, ui: Ui)
   if (
     action === "delete" &&
     options.point === ALL_SCHEDULED &&
+    options.keepFiles === undefined &&
     !found.points.some(({ name }) => name === ALL_SCHEDULED)
   )
     return apply(await planDeleteScheduled(cluster, guest, found), () => ({ outcome: "deleted", guest }));
@@ -99,8 +104,10 @@ export async function restore(cluster: Cluster, options: RestoreOptions, ui: Ui)
       ? newestDeleted(found, guest)
       : choosePoint(found.points, guest, options.point, action === "delete");
   if (action === "delete") {
-    const plan = await planDelete(cluster, point, found, options.acceptRisks.includes("whole-disk"));
-    return apply(plan, () => ({ outcome: "deleted", guest, point: point.name }));
+    const archives: FileArchive[] = [];
+    const plan = await planDelete(cluster, point, found, options, archives);
+    const result = { outcome: "deleted", guest, point: point.name } as const;
+    return apply(plan, () => ({ ...result, ...(archives.length > 0 && { archives }) }));
   }
   understood.push(...explainChoice(options.point ?? "", point));
   if (point.kind === "backup") {

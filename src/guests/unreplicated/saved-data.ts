@@ -23,6 +23,7 @@ import {
   nameOf,
   nodesWithVolumes,
   oldDisksOf,
+  pointNameOf,
   waitsForSpace,
 } from "../../model/records/failovers.ts";
 import { deleteSavedConfig } from "../../model/records/saved-configs.ts";
@@ -54,7 +55,10 @@ export async function deleteSavedData(cluster: Cluster, options: SavedDataOption
   const plan = waitsForSpace(failover)
     ? await planDiscard(cluster, failover)
     : planDelete(cluster, failover, existing, options.acceptRisks.includes("whole-disk"));
-  return (await applyIfAgreed(cluster, plan, options, ui)) ? failover : undefined;
+  const hasChanges = !isOpen(failover) && existing.savedDisks.some((one) => !isWholeDisk(one));
+  const offer = `To keep the changed files in an archive, delete it with: tailmox restore ${failover.guest} ${pointNameOf(failover)} --delete --keep-files /root`;
+  const losses = [...plan.losses, ...(hasChanges ? [offer] : [])];
+  return (await applyIfAgreed(cluster, { ...plan, losses }, options, ui)) ? failover : undefined;
 }
 
 /** The plan that destroys all of a record's saved data, including whole disks. The caller asks for consent. */
@@ -216,7 +220,7 @@ function planDelete(
 function formatDisks(failover: FailoverRecord): string {
   return [
     ...failover.savedDisks.map(
-      ({ node, dataset, bytes }) => `${shownName(dataset)} on ${node} (${size(bytes)})`,
+      ({ node, dataset, bytes }) => `${shownName(dataset)} on ${node} (${size(bytes)} at first)`,
     ),
     ...oldDisksOf(failover).map((volid) => `${volid} on ${failover.fromNode}`),
   ].join(", ");

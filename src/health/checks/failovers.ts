@@ -1,4 +1,4 @@
-import { formatGuests, size } from "../../format.ts";
+import { formatGuests } from "../../format.ts";
 import { failoversOf, type InspectedCluster, type InspectedNode } from "../../model/inspection/inspected.ts";
 import { isStarting } from "../../model/inspection/node-facts.ts";
 import {
@@ -18,6 +18,7 @@ import {
 import { shownName } from "../../storage/volume-names.ts";
 import type { Check, Finding } from "../finding.ts";
 import { instanceOf } from "./instances.ts";
+import { formatMeasured } from "./saved-space.ts";
 
 /** Checks for changes that guests made on a failed node after their last replication. */
 export const failoverChecks: readonly Check[] = [
@@ -183,13 +184,19 @@ function savedData({ members }: InspectedCluster): Finding[] {
     level: stage === "closed" ? "danger" : "advice",
     members: [],
     what: describeSavedData(saved),
-    why: saved.some(({ cause }) => cause === "undo")
-      ? "The guest continues from other data, so it does not have this."
-      : "This data was never replicated to the guest's current node, so the guest does not have it.",
+    why:
+      (saved.some(({ cause }) => cause === "undo")
+        ? "The guest continues from other data, so it does not have this."
+        : "This data was never replicated to the guest's current node, so the guest does not have it.") +
+      costSentence(formatMeasured(saved, members)),
     fix:
       `${stage === "closed" ? "inspect it" : "when you have copied what you need, delete it permanently"}: ` +
       `tailmox failover --unreplicated ${firstName(saved, members)}${stage === "closed" ? "" : " --delete"}`,
   }));
+}
+
+function costSentence(space: string | undefined): string {
+  return space === undefined ? "" : ` It takes ${space}, and more as the guest changes.`;
 }
 
 /** The owner has caused these, so they raise no alert. They only take space. */
@@ -202,7 +209,7 @@ function restorePoints({ members }: InspectedCluster): Finding[] {
       const savedDisks = own.flatMap((one) => one.savedDisks);
       const guests = [...new Set(own.map(({ guest }) => guest))];
       const nodes = [...new Set(savedDisks.map(({ node }) => node))].sort();
-      const space = `${size(savedDisks.reduce((sum, { bytes }) => sum + bytes, 0))} on ${nodes.join(", ")}`;
+      const space = formatMeasured(own, members) ?? `space on ${nodes.join(", ")}`;
       const fix = `tailmox restore ${guests.length === 1 ? guests[0] : "VMID"} --list`;
       const causes = [...new Set(own.map(({ cause }) => (cause === "migration" ? cause : "restore")))].join(
         " or ",

@@ -71,9 +71,22 @@ export function summed(parts: readonly FootprintPart[]): FootprintItem[] {
   return [...items.values()];
 }
 
+/** A list without sizes is still of use, so a failure of `measure` leaves the items as they are. */
+export async function withFreed(
+  items: FootprintItem[],
+  measure: () => Promise<readonly number[]>,
+): Promise<FootprintItem[]> {
+  const sizes = await measure().catch(() => undefined);
+  return sizes ? items.map((item, index) => ({ ...item, freedBytes: sizes[index] ?? 0 })) : items;
+}
+
+export function costOf({ freedBytes, bytes }: FootprintItem): number {
+  return freedBytes ?? bytes;
+}
+
 export function inOrder(items: readonly FootprintItem[]): FootprintItem[] {
   return items.toSorted(
-    (a, b) => FOOTPRINT_KINDS.indexOf(a.kind) - FOOTPRINT_KINDS.indexOf(b.kind) || b.bytes - a.bytes,
+    (a, b) => FOOTPRINT_KINDS.indexOf(a.kind) - FOOTPRINT_KINDS.indexOf(b.kind) || costOf(b) - costOf(a),
   );
 }
 

@@ -40,8 +40,18 @@ const routed: Driver = {
   listSaved: (nodes, record) => gathered(poolsOf(record), (one) => one.listSaved(nodes, record)),
   list,
   space: async (node, volumes) => new Map(await gathered(volumes, (one, own) => one.space(node, own))),
-  footprint: async (cluster, node) =>
-    inOrder([...(await zfs.footprint(cluster, node)), ...(await thin.footprint(cluster, node))]),
+  footprint: async (...args) =>
+    inOrder([...(await zfs.footprint(...args)), ...(await thin.footprint(...args))]),
+  async freed(node, sets, withinMs) {
+    const found = await gathered(
+      sets.flat().map(({ volume }) => volume),
+      async (one) => {
+        const own = sets.map((set) => set.filter(({ volume }) => driverOf(volume) === one));
+        return [await one.freed(node, own, withinMs)];
+      },
+    );
+    return sets.map((_, index) => found.reduce((sum, bytes) => sum + (bytes[index] ?? 0), 0));
+  },
 
   clone: (node, content, ...rest) => driverOf(content.volume).clone(node, content, ...rest),
   rename: (node, from, to) => driverOf(from).rename(node, from, to),

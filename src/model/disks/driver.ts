@@ -38,7 +38,9 @@ export interface Driver {
   /** All pools of the kinds that these volumes are on, by the part of a volume's name before the last slash. */
   space(node: Reader, volumes: readonly string[]): Promise<ReadonlyMap<string, PoolSpace>>;
   /** Everything of tailmox that takes space in a node's pools, or keeps a volume there from being freed. */
-  footprint(cluster: Cluster, node: PveNode): Promise<FootprintItem[]>;
+  footprint(cluster: Cluster, node: PveNode, measureWithinMs?: number): Promise<FootprintItem[]>;
+  /** For each set, the bytes that deleting all of it would free. On LVM-thin, a call can take minutes. */
+  freed(node: Reader, sets: readonly (readonly Copy[])[], withinMs?: number): Promise<number[]>;
 
   /** Makes a writable volume with that content. Returns false if the content is gone. */
   clone(node: PveNode, content: Copy, volume: string, isContainer?: boolean): Promise<boolean>;

@@ -23,7 +23,9 @@ export interface FootprintAdvice {
 export interface FootprintItem extends FootprintAdvice {
   /** Its datasets and snapshots. */
   readonly names: readonly string[];
-  /** A lower limit, because ZFS counts the data that several snapshots share for none of them. LVM counts nothing. */
+  /** A lower limit, because ZFS counts the data that several snapshots share for none of them. LVM counts only what saved data had for itself when it was saved. */
   readonly bytes: number;
+  /** What deleting all of it would free now. It is absent unless it was measured. */
+  readonly freedBytes?: number;
   readonly isHeld: boolean;
 }

@@ -24,6 +24,7 @@ import type { Login } from "../records/login.ts";
 import type { NetworkTable } from "../records/network.ts";
 import type { NetworkStatus } from "../records/network-status.ts";
 import type { QdeviceRecord } from "../records/qdevice.ts";
+import type { SavedSpace } from "../records/saved-space.ts";
 import type { ScheduledTests } from "../records/scheduled-tests.ts";
 import type { PoolWatch } from "../records/thin-pools.ts";
 import type { UpgradeCheckpoint } from "../records/upgrade.ts";
@@ -131,6 +132,7 @@ export interface InspectedNode {
   readonly replicatedPools?: readonly PoolSpace[];
   /** It is undefined on a node that takes no part in the replication of LVM-thin. */
   readonly poolWatch?: PoolWatch | undefined;
+  readonly savedSpace?: SavedSpace | undefined;
   /** The node uses ZFS, but cannot list its pools. */
   readonly poolsUnknown?: true | undefined;
   /** The state of each ZFS pool that is not online. */

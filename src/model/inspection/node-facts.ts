@@ -38,6 +38,7 @@ import { NETWORK_STATE } from "../records/network.ts";
 import { NETWORK_STATUS } from "../records/network-status.ts";
 import { parsePlannedAbsence } from "../records/planned-absence.ts";
 import { QDEVICE_STATE } from "../records/qdevice.ts";
+import { SAVED_SPACE_STATE } from "../records/saved-space.ts";
 import { TESTS_STATE } from "../records/scheduled-tests.ts";
 import { THIN_POOLS_STATE } from "../records/thin-pools.ts";
 import { UPGRADE_STATE } from "../records/upgrade.ts";
@@ -156,6 +157,7 @@ export function factsOf(
     failedCopies: failedCopies(states, jobs, text("spaceErrors")),
     poolsUnknown: pools.isUnknown || undefined,
     unhealthyPools: pools.unhealthy,
+    savedSpace: usableState(SAVED_SPACE_STATE, text("savedSpace")),
     poolWatch: usableState(THIN_POOLS_STATE, text("thinPools")),
     replicatedPools: [...pools.space.values()].filter(({ guests }) =>
       guests.some((guest) => replicated.has(guest)),

@@ -32,6 +32,7 @@ import { NETWORK_STATUS, NETWORK_UNIT } from "../records/network-status.ts";
 import { PLANNED_ABSENCE_FILE } from "../records/planned-absence.ts";
 import { PROTECT_UNIT } from "../records/protection.ts";
 import { QDEVICE_RECORD } from "../records/qdevice.ts";
+import { SAVED_SPACE_STATE } from "../records/saved-space.ts";
 import { TESTS_STATE } from "../records/scheduled-tests.ts";
 import { SETTINGS_STATE } from "../records/settings.ts";
 import { THIN_POOLS_STATE, THIN_UNIT } from "../records/thin-pools.ts";
@@ -109,6 +110,7 @@ const PROBES = {
   spaceErrors: SPACE_ERRORS_PROBE,
   copyJobs: file(ZFS_JOBS_FILE),
   thinJobs: file(THIN_JOBS_FILE),
+  savedSpace: file(SAVED_SPACE_STATE.path),
   thinPools: file(THIN_POOLS_STATE.path),
   thinCopies: THIN_STATES_PROBE,
   rootKey: file("/root/.ssh/id_rsa.pub"),

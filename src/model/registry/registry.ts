@@ -18,6 +18,7 @@ import { LOGIN_STATE } from "../records/login.ts";
 import { KERNEL_STATE } from "../records/network-kernel.ts";
 import { NETWORK_STATUS, ROUTES_STATE } from "../records/network-status.ts";
 import { POINTS_STATE } from "../records/restore-points.ts";
+import { SAVED_SPACE_STATE } from "../records/saved-space.ts";
 import { SET_ASIDE_STATE } from "../records/set-aside.ts";
 import { SITE_DETECTION_STATE } from "../records/settings.ts";
 import { THIN_POOLS_STATE } from "../records/thin-pools.ts";
@@ -315,6 +316,17 @@ export const FILES: readonly Installed[] = [
     leave: "delete",
     undo: "delete",
     state: DAILY_CHANGES_STATE,
+    isShareable: true,
+  },
+  {
+    names: ["/var/lib/tailmox/saved-space.json"],
+    purpose: "How much space saved data takes on this node",
+    createdBy: "`tailmox-restore-points.service`",
+    removedBy: "`tailmox-config.service`, once no saved data is left",
+    leave: "delete",
+    undo: "delete",
+    apt: "remove",
+    state: SAVED_SPACE_STATE,
     isShareable: true,
   },
   {

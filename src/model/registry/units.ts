@@ -280,7 +280,7 @@ export const TEMPORARY_UNITS: readonly Units[] = [
     names: ["tailmox-restore-points.service"],
     sources: ["src/services/restore-points.ts"],
     purpose:
-      "Takes and prunes the scheduled restore points of this node's guests without the tag `tailmox-no-points`. It also unlocks a guest after a failed snapshot, and deletes the expired disks of deleted guests.",
+      "Takes and prunes the scheduled restore points of this node's guests without the tag `tailmox-no-points`. It also unlocks a guest after a failed snapshot, measures saved data, and deletes the expired disks of deleted guests.",
     createdBy: "`tailmox-config.service`, when any of that is due",
   },
   {

@@ -50,3 +50,19 @@ export function fillOf(pool: Capacity): "full" | "exhausted" | "low" | "filling"
   if (roomBefore(pool, "sync") < 0) return "low";
   return roomBefore(pool, "alert") < 0 ? "filling" : "ok";
 }
+
+/** The shares of a pool from which saved data is a reason to ask the owner: if the pool is getting full, and in any case. */
+const SAVED_LIMITS = { noticeable: 0.01, significant: 0.1 };
+
+/** `pool` is without its restore points. Growing data is costly once twice as much would reach the alert level. */
+export function isSavedDataCostly(
+  pool: Capacity,
+  saved: { readonly bytes: number; readonly isGrowing: boolean; readonly wasCostly: boolean },
+): boolean {
+  // A request does not end because the guests have freed a little.
+  const slack = saved.wasCostly ? SAVED_LIMITS.noticeable * pool.totalBytes : 0;
+  const share = (saved.bytes + slack / 2) / pool.totalBytes;
+  if (share < SAVED_LIMITS.noticeable) return false;
+  const room = roomBefore(pool, "alert") - slack;
+  return saved.isGrowing ? share >= SAVED_LIMITS.significant || room < saved.bytes : room < 0;
+}

@@ -12,11 +12,12 @@ export async function freedBy(
   node: Reader,
   pool: LvName,
   sets: readonly (readonly Lv[])[],
+  timeoutMs = MEASURE_MS,
 ): Promise<number[]> {
   const inPool = sets.map((set) => set.filter((lv) => lv.vg === pool.vg && lv.pool === pool.name));
   if (inPool.every((set) => set.length === 0)) return sets.map(() => 0);
   const input = inPool.map((set) => `${set.map(({ uuid }) => uuid).join(" ")}\n`).join("");
-  const result = await node.run([...MEASURE_FREED, lvPath(pool)], { input, timeoutMs: MEASURE_MS });
+  const result = await node.run([...MEASURE_FREED, lvPath(pool)], { input, timeoutMs });
   const lines = result.stdout.split("\n").slice(0, -1);
   if (result.exitCode === 0 && lines.length === sets.length && lines.every((line) => /^\d+$/.test(line)))
     return lines.map(Number);

@@ -233,7 +233,6 @@ export const programs: Record<string, Program> = {
   },
   "unmount-volume.sh": () => "",
   "lvm.pl": runLvm,
-  /** A simulated command is atomic, so it leaves nothing to repair. */
   "freed.pl"({ node, input, args: [pool = ""] }) {
     if (thinPoolOn(node, pool).isReserved)
       throw new Exit(`another program has reserved a snapshot of the metadata of ${pool}`);
@@ -242,6 +241,7 @@ export const programs: Record<string, Program> = {
     const sets = input.split("\n").slice(0, -1);
     return sets.map((set) => `${bytesOnlyInLvs(node, pathsIn(set))}\n`).join("");
   },
+  /** A simulated command is atomic, so it leaves nothing to repair. */
   "pool.pl": ({ node, args: [path] }) => thinPoolOn(node, path) && "",
 };
 

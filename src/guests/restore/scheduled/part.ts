@@ -32,7 +32,7 @@ import { readGuests } from "./guests.ts";
 import { LENGTHS, surplusOf } from "./retention.ts";
 import { adviceOn, problemOf } from "./troubles.ts";
 
-const UNIT: ScheduledUnit = {
+export const POINTS_JOB: ScheduledUnit = {
   unit: POINTS_UNIT,
   name: "restore points",
   args: ["restore", "--scheduled"],
@@ -65,7 +65,7 @@ export const restorePointsPart: Part = {
     const store = (log: AttemptLog | undefined) =>
       cluster.state(POINTS_STATE).update({ what: `write ${POINTS_STATE.path}`, undo: "nothing" }, () => log);
     const step = hasWork
-      ? backgroundStep(UNIT, "take and delete the restore points that are due", () =>
+      ? backgroundStep(POINTS_JOB, "take and delete the restore points that are due", () =>
           store(logOf(clock.now(), troubles)),
         )
       : {

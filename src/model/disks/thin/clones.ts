@@ -66,7 +66,7 @@ function isMounted(volume: string): boolean {
 }
 
 /** Even a read-only mount replays a journal, so only a clone is ever mounted. */
-function mountedName(volume: string): string {
+export function mountedName(volume: string): string {
   if (isMounted(volume)) return volume;
   return `${dirname(volume)}/${MOUNTED_PREFIX}${parseVolume(volume)?.guest}-${basename(volume)}`;
 }

@@ -7,6 +7,7 @@ import type { ComparableVolume } from "../volume.ts";
 import { cloneVolume, deleteVolumes, mountVolume, renameVolume } from "./clones.ts";
 import { exchangeVolumes } from "./exchange.ts";
 import { thinFootprint } from "./footprint.ts";
+import { freedOnThin } from "./freed.ts";
 import { gatherVolumes } from "./gather.ts";
 import { listThinVolumes, versionDisksIn } from "./inventory.ts";
 import { versionsIn } from "./layout.ts";
@@ -43,6 +44,7 @@ export const thinDriver: Driver = {
   list: listThinVolumes,
   space: readSpace,
   footprint: thinFootprint,
+  freed: freedOnThin,
   clone: cloneVolume,
   rename: renameVolume,
   mount: mountVolume,

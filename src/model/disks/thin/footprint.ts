@@ -17,14 +17,16 @@ import {
   type Records,
   readRecords,
   summed,
+  withFreed,
 } from "../advice.ts";
 import type { Driver } from "../driver.ts";
-import type { FootprintAdvice } from "../footprint.ts";
-import { partsOf } from "./clones.ts";
+import type { FootprintAdvice, FootprintItem } from "../footprint.ts";
+import { mountedName, partsOf } from "./clones.ts";
+import { freedByLvs } from "./freed.ts";
 import { fieldsOf, unfinishedIn, versionsIn } from "./layout.ts";
 import { lvOf, readStore, type Store, type StoredVersion } from "./store.ts";
 
-export const thinFootprint: Driver["footprint"] = async (cluster, node) => {
+export const thinFootprint: Driver["footprint"] = async (cluster, node, measureWithinMs) => {
   const store = await readStore(node);
   if (store.lvs.length === 0) return [];
   const records = await readRecords(cluster, node.name);
@@ -32,7 +34,6 @@ export const thinFootprint: Driver["footprint"] = async (cluster, node) => {
   const parts: FootprintPart[] = [];
   const add = (lvs: readonly Lv[], advice: FootprintAdvice) => {
     for (const lv of lvs) {
-      // LVM does not say what a snapshot has for itself, so only saved data has been measured.
       parts.push({
         advice,
         name: left.get(lv.uuid) ?? lv.name,
@@ -54,8 +55,28 @@ export const thinFootprint: Driver["footprint"] = async (cluster, node) => {
     const what = `what an unfinished command has made for guest ${vmidIn(lv.name.replaceAll("_", "-"))}`;
     add([lv], advice("unfinished", what, "delete it, unless that command is still running", removal([lv])));
   }
-  return summed(parts);
+  const items = summed(parts);
+  if (measureWithinMs === undefined) return items;
+  const sets = items.map((item) => goneWith(store, item));
+  return withFreed(items, () => freedByLvs(node, sets, measureWithinMs));
 };
+
+/** A replica is removed together with its points, and saved data with the clone through which it is mounted. */
+function goneWith(store: Store, { kind, names }: FootprintItem): Lv[] {
+  const isReplica = kind === "replica" || kind === "former-replica";
+  const versions = isReplica ? versionsIn(store.lvs) : [];
+  const synced = versions.filter(
+    (one) => one.kind === "sync" && one.disks.some(({ lv }) => names.includes(lv.name)),
+  );
+  const points = versions.filter(
+    (one) => one.kind === "point" && synced.some(({ guest }) => guest === one.guest),
+  );
+  const mounted = kind === "saved" ? names.map(mountedName) : [];
+  return [
+    ...[...names, ...mounted].flatMap((name) => store.volumes.get(name) ?? []),
+    ...points.flatMap(lvsOf),
+  ];
+}
 
 async function adviceForVolume(records: Records, store: Store, name: string) {
   const { config, node } = records;

@@ -7,6 +7,7 @@ import { cloneDataset, deleteDatasets, mountDataset, renameDataset } from "./clo
 import { compareVolumes, hasReplacedDisk } from "./compare.ts";
 import { exchangeDisks, reserveSpace } from "./exchange.ts";
 import { footprint } from "./footprint.ts";
+import { freedOnZfs } from "./freed.ts";
 import { gatherSaved } from "./gather.ts";
 import { readWaiting, renameVolume } from "./in-place.ts";
 import { listVolumesOf, readPools } from "./list.ts";
@@ -30,6 +31,7 @@ export const zfsDriver: Driver = {
   list: listVolumesOf,
   space: readPools,
   footprint,
+  freed: freedOnZfs,
   clone: cloneDataset,
   rename: renameDataset,
   mount: mountDataset,

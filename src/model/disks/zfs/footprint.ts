@@ -37,11 +37,17 @@ import {
   type Records,
   readRecords,
   summed,
+  withFreed,
 } from "../advice.ts";
 import type { FootprintAdvice, FootprintItem } from "../footprint.ts";
+import { freedByNames } from "./freed.ts";
 import { isHeldBarrier } from "./volumes.ts";
 
-export async function footprint(cluster: Cluster, node: PveNode): Promise<FootprintItem[]> {
+export async function footprint(
+  cluster: Cluster,
+  node: PveNode,
+  measureWithinMs?: number,
+): Promise<FootprintItem[]> {
   const facts = await readFootprintFacts(cluster, node);
   const parts = facts.volumes.flatMap((volume) => {
     const whole = adviceForVolume(facts, volume);
@@ -56,7 +62,11 @@ export async function footprint(cluster: Cluster, node: PveNode): Promise<Footpr
       ? [{ advice: whole, name: volume.name, bytes: volume.used, isHeld }, ...snapshots]
       : snapshots;
   });
-  return summed(parts);
+  const items = summed(parts);
+  if (measureWithinMs === undefined) return items;
+  const tree = new Map(facts.volumes.map((one) => [one.name, one]));
+  const sets = items.map(({ names }) => names);
+  return withFreed(items, () => freedByNames(node, tree, sets));
 }
 
 function adviceForVolume(facts: FootprintFacts, volume: Volume): FootprintAdvice | undefined {

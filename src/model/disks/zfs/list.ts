@@ -4,14 +4,18 @@ import type { Reader } from "../../../host/host.ts";
 import { otherPoolsOf } from "../../../pve/guests/storage.ts";
 import { lacksOnlyDatasets, storageFailure } from "../../../storage/command.ts";
 import type { PoolSpace } from "../../../storage/pool.ts";
+import { guestOfDisk } from "../../../storage/volume-names.ts";
 import { snapshotsAfter } from "../../../storage/zfs/compare.ts";
 import type { Datasets, Snapshot } from "../../../storage/zfs/datasets.ts";
 import { isInUse, readSnapshotUses } from "../../../storage/zfs/dependents.ts";
 import { ORIGIN_PREFIX, pointName, runTime } from "../../../storage/zfs/names.ts";
 import { lineOf, parseSpace, SPACE_PROBE } from "../../../storage/zfs/probes.ts";
+import type { KeptPoint } from "../../records/unusual-changes.ts";
+import { KEPT_MS } from "../../space/churn.ts";
 import type { DiskSnapshot, Driver, ListedVolume, UsedSnapshot } from "../driver.ts";
 import { readNodes } from "../driver.ts";
 import { volumeOf } from "../names.ts";
+import { inForce, readKept } from "./kept.ts";
 import { forkOf, HEADER_BYTES, isTwin, readTree } from "./lineage.ts";
 import { assertPossible, replacement } from "./plan-exchange.ts";
 import { asVolume } from "./volumes.ts";
@@ -21,9 +25,11 @@ export const listVolumesOf: Driver["list"] = async (cluster, names, guests) => {
   const { found: trees, unknown } = await readNodes(cluster, config, names, (node) =>
     readTree(node, otherPoolsOf(config, []), guests),
   );
+  // `doctor` reports a damaged file, which must not stop a failover.
+  const kept = await readKept(cluster).catch(() => new Map<string, KeptPoint>());
   return {
     nodes: new Map(
-      [...trees].map(([name, tree]) => [name, new Map(volumesIn(tree).map((one) => [one.name, one]))]),
+      [...trees].map(([name, tree]) => [name, new Map(volumesIn(tree, kept).map((one) => [one.name, one]))]),
     ),
     unknown,
     replacement: (...args) => replacement(trees, ...args),
@@ -31,10 +37,11 @@ export const listVolumesOf: Driver["list"] = async (cluster, names, guests) => {
   };
 };
 
-function volumesIn(tree: Datasets): ListedVolume[] {
+function volumesIn(tree: Datasets, kept: ReadonlyMap<string, KeptPoint>): ListedVolume[] {
   return [...tree.values()].map((dataset) => {
     const { name, origin, snapshots } = dataset;
     const guid = forkOf(tree, name, origin?.split("@")[0] ?? "")?.guid;
+    const keeps = inForce(kept.get(guestOfDisk(name) ?? ""));
     return {
       ...asVolume(dataset),
       base: origin?.endsWith("@__base__") ? undefined : (guid ?? origin),
@@ -46,6 +53,7 @@ function volumesIn(tree: Datasets): ListedVolume[] {
         ...one,
         ...describe(name, one, 1000 * (one.created ?? 0)),
         bytes: one.used ?? 0,
+        ...(keeps && pointName(one) === keeps.point && { keptUntilMs: keeps.noticedMs + KEPT_MS }),
       })),
     };
   });

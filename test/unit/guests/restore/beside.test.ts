@@ -1,5 +1,6 @@
 import { expect, test } from "bun:test";
 import { formatGuestsWithPoints, formatPoints } from "../../../../src/guests/restore/list.ts";
+import { readCosts } from "../../../../src/model/versions/cost.ts";
 import { readAllVersions } from "../../../../src/model/versions/list.ts";
 import { addBackupStorage, backUp } from "../../../sim/programs/backups.ts";
 import { killAtEachChange, killAtSomeChanges } from "../../../sim/simulator.ts";
@@ -20,7 +21,8 @@ it("the list shows each kind with its time and nodes, and fits 80 columns", asyn
   await addHistory(sim, { config: "name: photos\n" });
   const { saved } = await sim.run("pve1", restoring("two"));
   const found = await sim.run("pve3", (cluster) => readAllVersions(cluster));
-  const lines = formatPoints(found, "100");
+  const costs = await sim.run("pve3", (cluster) => readCosts(cluster, found));
+  const lines = formatPoints(found, "100", costs);
   expect(
     lines.slice(0, 6).map((line) =>
       line
@@ -40,7 +42,7 @@ it("the list shows each kind with its time and nodes, and fits 80 columns", asyn
   expect(overview[1]).toMatch(/^100 photos +pve1 +5 +today/);
   expect([...lines, ...overview].filter((line) => line.length > 80)).toEqual([]);
   await sim.crash("pve1");
-  const partial = formatPoints(await sim.run("pve3", (cluster) => readAllVersions(cluster)), "100");
+  const partial = formatPoints(await sim.run("pve3", (cluster) => readAllVersions(cluster)), "100", costs);
   expect(partial.join("\n")).toContain("!! The points that only pve1 has may be missing");
 });
 

@@ -90,8 +90,8 @@ test.each([
 });
 
 test.each([
-  ["deleted", "the disks of the deleted guest 104 take 3 GB on pve2"],
-  ["restore", "the state of guest 104 from before a restore takes 3 GB on pve2"],
+  ["deleted", "the disks of the deleted guest 104 take space on pve2"],
+  ["restore", "the state of guest 104 from before a restore takes space on pve2"],
 ] as const)("data that is kept with the reason %p is only advice about its space", (reason, what) => {
   const kept = [1e9, 2e9].map((bytes) => ({ node: "pve2", dataset: `rpool/kept-${bytes}`, bytes }));
   for (const stage of ["kept", "shown"] as const)
