@@ -6,8 +6,8 @@ import { costOf } from "../model/disks/advice.ts";
 import { driver } from "../model/disks/disks.ts";
 import type { FootprintItem } from "../model/disks/footprint.ts";
 import type { InspectedCluster } from "../model/inspection/inspected.ts";
-import { fillOf } from "../model/space/limits.ts";
 import { isThin, poolOf, shownName } from "../storage/volume-names.ts";
+import { shortPoolsOf } from "./checks/space.ts";
 import type { Finding } from "./finding.ts";
 
 /** Everything of tailmox that takes space in a node's pools, or holds a volume there. It has `freedBytes` only with `measureWithinMs`. */
@@ -56,10 +56,8 @@ export async function withFootprint(
   withinMs: number,
 ): Promise<Finding> {
   const node = members.find(({ name }) => name === finding.members[0]);
-  if (!node || !["pool-low", "pool-full"].includes(finding.id)) return finding;
-  const pools = (node.replicatedPools ?? []).filter(
-    (pool) => fillOf(pool) !== "ok" && (fillOf(pool) === "full") === (finding.id === "pool-full"),
-  );
+  const pools = node && shortPoolsOf(node).get(finding.id);
+  if (!node || !pools) return finding;
   const isInPools = (name: string) => pools.some((pool) => name.startsWith(`${pool.name}/`));
   const late = () => new Error(`${node.name} did not answer in time`);
   const lines = await withDeadline(readFootprint(cluster, node.name, withinMs / 2), withinMs, late).then(

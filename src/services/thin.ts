@@ -7,6 +7,7 @@ import { reasonOf } from "../errors.ts";
 import { clock } from "../host/clock.ts";
 import { removeService } from "../host/service.ts";
 import type { Cluster } from "../model/cluster.ts";
+import { poolSampler } from "../model/disks/thin/service/sample.ts";
 import { Scheduler } from "../model/disks/thin/service/scheduler.ts";
 import { PoolWatcher } from "../model/disks/thin/service/watch.ts";
 import { hasThinWork, THIN_SERVICE } from "../model/parts/thin.ts";
@@ -36,6 +37,7 @@ export async function serveThinPools(cluster: Cluster): Promise<void> {
   await Promise.all([
     repeat(() => watcher.checkSpace()),
     repeat(() => watcher.checkHealth()),
+    repeat(poolSampler(here)),
     repeat(async () => {
       await scheduler.round();
       if (watcher.hasVolumes || (await hasThinWork(here)) || !(await readMembers(here)))

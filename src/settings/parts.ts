@@ -13,6 +13,7 @@ import { monitorFilesPart, monitorPart } from "../health/index.ts";
 import { shapingPart } from "../links/index.ts";
 import { corosyncPart, renewalPart, webPart } from "../membership/index.ts";
 import { releaseSteps } from "../model/activity/pauses.ts";
+import { zfsSamplesPart } from "../model/disks/disks.ts";
 import { masksPart } from "../model/parts/masks.ts";
 import type { Part } from "../model/parts/part.ts";
 import { protectionPart } from "../model/parts/protection.ts";
@@ -73,4 +74,7 @@ export const PARTS: readonly Part[] = [
   { ...restorePointsPart, units: ["tailmox-restore-points.service"] },
   { ...savedSpacePart, units: ["tailmox-restore-points.service"] },
   { ...testFailoverPart, units: ["tailmox-test-failover.service"] },
+
+  // The record of the space.
+  zfsSamplesPart,
 ];

@@ -1,8 +1,10 @@
-import { formatGuests, utcTime } from "../../format.ts";
-import type { InspectedCluster } from "../../model/inspection/inspected.ts";
+import { formatGuests, size, utcTime } from "../../format.ts";
+import type { InspectedCluster, InspectedNode } from "../../model/inspection/inspected.ts";
 import { fillOf } from "../../model/space/limits.ts";
 import { describeSpace, freeUpAdvice } from "../../model/storages/space.ts";
+import type { PoolSpace } from "../../storage/pool.ts";
 import type { Check, Finding } from "../finding.ts";
+import { growthOf } from "./growth.ts";
 
 /** Checks the health of all pools, and the space in those that hold replicated guests or their replicas. */
 export const spaceChecks: readonly Check[] = [unhealthyPools, unknownPools, fillingPools, jobsOutOfSpace];
@@ -44,22 +46,51 @@ function unknownPools({ members }: InspectedCluster): Finding[] {
     }));
 }
 
-/** A full pool has an ID of its own, so that it causes a second alert. */
+/** Each level has an ID of its own, so that it causes another alert. */
 function fillingPools({ members }: InspectedCluster): Finding[] {
-  return members.flatMap(({ name, replicatedPools = [] }) => {
-    const distinct = new Map(replicatedPools.map((pool) => [pool.name, pool]));
-    const short = [...distinct.values()].filter((pool) => fillOf(pool) !== "ok");
-    return [...Map.groupBy(short, (pool) => fillOf(pool) === "full")].map(
-      ([isFull, pools]): Finding => ({
-        id: isFull ? "pool-full" : "pool-low",
-        level: pools.every((pool) => fillOf(pool) === "filling") ? "advice" : "danger",
+  return members.flatMap((node) =>
+    [...shortPoolsOf(node)].map(([id, pools]): Finding => {
+      const { name, trends } = node;
+      const growth = pools.flatMap((pool) => growthOf(pool.name, trends?.datasets.get(pool.name)));
+      const when = id === "pool-full" ? "Until it has space again" : "Once it is full";
+      const effect = `${when}, guests on it cannot write, replication fails, and no guest can fail over to it.`;
+      const describe = (pool: PoolSpace) => {
+        const { freeBytes } = withoutPoints(node, pool);
+        const without =
+          size(freeBytes) === size(pool.freeBytes)
+            ? ""
+            : `, or ${size(freeBytes)} without its restore points`;
+        return describeSpace(name, pool) + (id === "pool-filling" ? without : "");
+      };
+      return {
+        id,
+        // On a node that has not measured them, this may be nothing but restore points.
+        level: id === "pool-low" && pools.every((pool) => fillOf(pool) === "filling") ? "advice" : "danger",
         members: [name],
-        what: pools.map((pool) => describeSpace(name, pool)).join(", and "),
-        why: `${isFull ? "Until it has space again" : "Once it is full"}, guests on it cannot write, replication fails, and no guest can fail over to it.`,
+        what: pools.map(describe).join(", and "),
+        why: [...growth, effect].join(" "),
         fix: freeUpAdvice(name, pools.map((pool) => pool.name).join(" ")),
-      }),
-    );
+      };
+    }),
+  );
+}
+
+/** A node's ZFS pools that are short of space, by the IDs of their findings. Restore points give way by themselves. */
+export function shortPoolsOf(node: InspectedNode): Map<string, PoolSpace[]> {
+  const distinct = new Map(node.replicatedPools?.map((pool) => [pool.name, pool]));
+  const short = [...distinct.values()].filter(
+    (pool) => fillOf(fillOf(pool) === "filling" ? withoutPoints(node, pool) : pool) !== "ok",
+  );
+  return Map.groupBy(short, (pool) => {
+    if (fillOf(pool) === "full") return "pool-full";
+    return fillOf(pool) === "filling" && node.trends?.datasets.has(pool.name) ? "pool-filling" : "pool-low";
   });
+}
+
+/** The points have grown since the last sample, so this goes by what else the pool had then. */
+function withoutPoints({ trends }: InspectedNode, pool: PoolSpace): PoolSpace {
+  const lastingBytes = trends?.datasets.get(pool.name)?.lastingBytes ?? Infinity;
+  return { ...pool, freeBytes: Math.max(pool.freeBytes, pool.totalBytes - lastingBytes) };
 }
 
 /** A large run can fail on a pool that looks healthy afterwards, because ZFS discards what it had received. */

@@ -6,17 +6,19 @@ import { isStarting } from "../../model/inspection/node-facts.ts";
 import { GIVE_UP_NOTE, THIN_SERVICE } from "../../model/parts/thin.ts";
 import type { PoolWatch, WatchedPool } from "../../model/records/thin-pools.ts";
 import { percentOf } from "../../model/space/limits.ts";
+import type { Trend } from "../../model/space/trend.ts";
 import type { Finding } from "../finding.ts";
+import { growthOf } from "./growth.ts";
 
 export function thinPoolFindings({ members }: InspectedCluster): Finding[] {
-  return members.flatMap(({ name, poolWatch, units, upMs }) => {
+  return members.flatMap(({ name, poolWatch, units, upMs, trends }) => {
     const state = units.get("tailmox-thin");
     const isStopped = state === "failed" || (state === "inactive" && !isStarting({ upMs }));
     const error = poolWatch && (isStopped ? `${THIN_SERVICE.unit} is not running` : poolWatch.error);
     if (error) return unwatched(name, error);
     const ofPools = (poolWatch?.thinPools ?? []).flatMap((pool) => [
       ...faults(name, pool),
-      ...space(name, pool),
+      ...space(name, pool, trends?.thinPools.get(pool.id)),
       ...givenUp(name, pool),
     ]);
     return [...ofPools, ...unsafeKernel(name, poolWatch?.kernel)];
@@ -54,7 +56,7 @@ function faults(node: string, pool: WatchedPool): Finding[] {
 }
 
 /** Restore points give way by themselves, so the first limit ignores them. The second has its own ID, and so its own alert. */
-function space(node: string, pool: WatchedPool): Finding[] {
+function space(node: string, pool: WatchedPool, trend: Trend | undefined): Finding[] {
   const { id, dataPercent = 0, metadataPercent = 0, historyPercent = 0 } = pool;
   const isFull = Math.max(dataPercent, metadataPercent) >= percentOf("sync");
   const lasting = Math.max(0, Math.floor(dataPercent - historyPercent));
@@ -70,7 +72,7 @@ function space(node: string, pool: WatchedPool): Finding[] {
       what: isData
         ? `the thin pool ${id} on ${node} is ${dataPercent} % full${without}`
         : `the metadata of the thin pool ${id} on ${node} is ${metadataPercent} % full`,
-      why: GIVE_UP_NOTE,
+      why: [...(isData ? growthOf(id, trend) : []), GIVE_UP_NOTE].join(" "),
       fix: `free up space on ${node}. To see what uses it, run there: tailmox doctor --space; lvs. If vgs shows free space, you can enlarge the pool: ${enlarge}`,
     },
   ];

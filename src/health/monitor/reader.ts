@@ -64,7 +64,7 @@ const CHANGES: Probe = {
 const NOW = ["quorum", "stats", "uptime", "init", "changes"];
 const OFTEN = [
   ...["actions", "moves", "poolHealth", "poolSpace", "thinPools", "thinJobs", "thinCopies", "spaceErrors"],
-  ...["guestList", "guestProcesses", "applied", "startUnit", "savedSpace"],
+  ...["guestList", "guestProcesses", "applied", "startUnit", "savedSpace", "zfsSamples", "thinSamples"],
   ...["conf", "masterConf", "members", "group", "pmxcfs", "tailnet", "copies", "copyJobs", "upgrade"],
   ...["ha", "haNote", "spareHosts", "lanRecord", "firstCopies", "takeovers", "scheduledTests"],
   ...["giveWay", "holds", "holdErrors", "networkTable", "qdeviceRecord", "settings"],

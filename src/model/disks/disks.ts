@@ -29,6 +29,8 @@ import type { Scope } from "./volume.ts";
 import { onlyOnZfs, zfsDriver as zfs } from "./zfs/driver.ts";
 import { rebaseReplicas, updateReplica } from "./zfs/exchange.ts";
 
+export { zfsSamplesPart } from "./zfs/sample.ts";
+
 const DRIVERS = { zfs, thin };
 
 const routed: Driver = {

@@ -29,6 +29,7 @@ import type { ScheduledTests } from "../records/scheduled-tests.ts";
 import type { PoolWatch } from "../records/thin-pools.ts";
 import type { UpgradeCheckpoint } from "../records/upgrade.ts";
 import type { Settings } from "../settings/settings.ts";
+import type { Trend } from "../space/trend.ts";
 import type { Unrest } from "../unrest.ts";
 import type { UnfinishedMigration, UnreadableFile } from "./probed-state.ts";
 
@@ -133,6 +134,8 @@ export interface InspectedNode {
   /** It is undefined on a node that takes no part in the replication of LVM-thin. */
   readonly poolWatch?: PoolWatch | undefined;
   readonly savedSpace?: SavedSpace | undefined;
+  /** What grows in the pools that the node has measured recently, by their names. */
+  readonly trends?: Readonly<Record<"datasets" | "thinPools", ReadonlyMap<string, Trend>>> | undefined;
   /** The node uses ZFS, but cannot list its pools. */
   readonly poolsUnknown?: true | undefined;
   /** The state of each ZFS pool that is not online. */

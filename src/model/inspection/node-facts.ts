@@ -40,9 +40,11 @@ import { parsePlannedAbsence } from "../records/planned-absence.ts";
 import { QDEVICE_STATE } from "../records/qdevice.ts";
 import { SAVED_SPACE_STATE } from "../records/saved-space.ts";
 import { TESTS_STATE } from "../records/scheduled-tests.ts";
+import { THIN_SAMPLES_STATE, ZFS_SAMPLES_STATE } from "../records/space-samples.ts";
 import { THIN_POOLS_STATE } from "../records/thin-pools.ts";
 import { UPGRADE_STATE } from "../records/upgrade.ts";
 import { parseSettings } from "../settings/settings.ts";
+import { trendsIn } from "../space/trend.ts";
 import { countUnrest, lossTimes } from "../unrest.ts";
 import { parseRouter } from "../uplinks.ts";
 import type { InspectedNode, PingResults, PortAnswer } from "./inspected.ts";
@@ -162,6 +164,10 @@ export function factsOf(
     replicatedPools: [...pools.space.values()].filter(({ guests }) =>
       guests.some((guest) => replicated.has(guest)),
     ),
+    trends: gathered && {
+      datasets: trendsIn(usableState(ZFS_SAMPLES_STATE, text("zfsSamples")), gathered.clockMs),
+      thinPools: trendsIn(usableState(THIN_SAMPLES_STATE, text("thinSamples")), gathered.clockMs),
+    },
     initialSyncs: initialSyncs(text("firstCopies") ?? "", gathered?.clockMs ?? 0, upMs),
     lateCopies: gathered && lateCopies(states, jobsText, gathered.clockMs),
     untriedJobs: untriedJobs(node.name, owners ?? new Map(), parseSections(jobsText), states),

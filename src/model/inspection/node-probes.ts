@@ -35,6 +35,7 @@ import { QDEVICE_RECORD } from "../records/qdevice.ts";
 import { SAVED_SPACE_STATE } from "../records/saved-space.ts";
 import { TESTS_STATE } from "../records/scheduled-tests.ts";
 import { SETTINGS_STATE } from "../records/settings.ts";
+import { THIN_SAMPLES_STATE, ZFS_SAMPLES_STATE } from "../records/space-samples.ts";
 import { THIN_POOLS_STATE, THIN_UNIT } from "../records/thin-pools.ts";
 import { TUNE_RECORD } from "../records/tune.ts";
 import { UPGRADE_RECORD } from "../records/upgrade.ts";
@@ -112,6 +113,8 @@ const PROBES = {
   thinJobs: file(THIN_JOBS_FILE),
   savedSpace: file(SAVED_SPACE_STATE.path),
   thinPools: file(THIN_POOLS_STATE.path),
+  zfsSamples: file(ZFS_SAMPLES_STATE.path),
+  thinSamples: file(THIN_SAMPLES_STATE.path),
   thinCopies: THIN_STATES_PROBE,
   rootKey: file("/root/.ssh/id_rsa.pub"),
   keysLetIn: file(CLUSTER_KEYS),

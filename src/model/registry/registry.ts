@@ -21,6 +21,7 @@ import { POINTS_STATE } from "../records/restore-points.ts";
 import { SAVED_SPACE_STATE } from "../records/saved-space.ts";
 import { SET_ASIDE_STATE } from "../records/set-aside.ts";
 import { SITE_DETECTION_STATE } from "../records/settings.ts";
+import { THIN_SAMPLES_STATE, ZFS_SAMPLES_STATE } from "../records/space-samples.ts";
 import { THIN_POOLS_STATE } from "../records/thin-pools.ts";
 import { DAILY_CHANGES_STATE } from "../records/unusual-changes.ts";
 import { APT_KEYRING, APT_SOURCES, SENT_PACKAGE, TRIAL_STATE } from "../records/upgrade.ts";
@@ -389,6 +390,26 @@ export const FILES: readonly Installed[] = [
     undo: "step",
     apt: "remove",
     state: THIN_POOLS_STATE,
+    isShareable: true,
+  },
+  {
+    names: [ZFS_SAMPLES_STATE.path],
+    purpose: "What has taken the space in each ZFS pool on the last seven days, once it is half full",
+    createdBy: "`tailmox-config.service`",
+    leave: "delete",
+    undo: "delete",
+    apt: "remove",
+    state: ZFS_SAMPLES_STATE,
+    isShareable: true,
+  },
+  {
+    names: [THIN_SAMPLES_STATE.path],
+    purpose: "What has taken the space in each thin pool on the last seven days, once it is half full",
+    createdBy: "`tailmox-thin.service`",
+    leave: "delete",
+    undo: "delete",
+    apt: "remove",
+    state: THIN_SAMPLES_STATE,
     isShareable: true,
   },
   {

@@ -36,7 +36,8 @@ test(
       meters.set(sim, (line) => void lines.push(line.replace("pve1: ", "")));
       const [applied] = await sim.applySettings("pve1");
       expect(applied?.parts.flatMap(({ done }) => done)).toEqual([]);
-      const isOwnStorage = (line: string) => /^zfs list .*-d1 .* --(?: rpool\/data\S*)+$/.test(line);
+      const isOwnStorage = (line: string) =>
+        /^zfs list .*-d1 .*--(?: rpool)?(?: rpool\/data\S*)+$/.test(line);
       expect(lines.filter((line) => !isHarmless(line) && !isOwnStorage(line))).toEqual([]);
       expect(lines.length).toBeLessThanOrEqual(30);
       const queries = lines.filter((line) => line.startsWith("systemctl "));

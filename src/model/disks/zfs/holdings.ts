@@ -124,7 +124,7 @@ function sparable(
 }
 
 /** Any point from before an open failover may be the last one that the guest shares with what the failed node has. */
-function isFree({ isInUse, guid, timeMs }: UsedSnapshot, records: readonly FailoverRecord[]): boolean {
+export function isFree({ isInUse, guid, timeMs }: UsedSnapshot, records: readonly FailoverRecord[]): boolean {
   return (
     !isInUse &&
     !records.some(
