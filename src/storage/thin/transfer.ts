@@ -189,7 +189,8 @@ export async function wasWritten(host: Host, disk: LvName, snapshot: LvName): Pr
 /** These count as changes, because they activate volumes and reserve a snapshot of the metadata. */
 function ask(host: Host, args: Argv, signal?: AbortSignal): Promise<string> {
   const { argv, failure } = end(host, args, signal);
-  return host.change({ what: `read ${args.slice(1).join(" and ")}`, undo: "not needed" }, async (writer) => {
+  const what = `read ${args.slice(1).join(" and ")}`;
+  return host.change({ what, undo: "not needed", isDetail: true }, async (writer) => {
     const result = await writer.run(argv, { timeoutMs: READ_MS, ...(signal && { signal }) });
     if (result.exitCode !== 0 || !/^\w+\n$/.test(result.stdout)) throw failure(result);
     return result.stdout.slice(0, -1);

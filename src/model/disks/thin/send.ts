@@ -159,7 +159,9 @@ async function sendCopies(
 ): Promise<boolean> {
   const { from, to, there } = ends;
   const { limitMbit, onProgress, mustStop } = options;
-  const { copies, needs, purpose } = await admit(ends, wanted, options);
+  const { copies, needs, purpose } = await routinely(`a copy from ${from.name} needs room`, () =>
+    admit(ends, wanted, options),
+  );
   let sentBytes = 0;
   for (const [index, copy] of copies.entries()) {
     let leftBytes = needs.slice(index).reduce((sum, { bytes }) => sum + bytes, 0);

@@ -103,6 +103,19 @@ test("digests and differences follow the contents, whatever is mapped", async ()
   expect(await ask("differ", "pve/old", "pve/new")).toBe(`${3 * CHUNK + 4 * 4096}\n`);
 });
 
+test("a copy needs no room for chunks that were rewritten with the same contents, or emptied", async () => {
+  using pool = poolWithCopy("unknown", Buffer.concat([OLD.subarray(0, 3 * MIB), randomBytes(MIB)]));
+  const needed = async (name: string) => (await pool.run("needed", `pve/${name}`, "pve/old")).stdout;
+  const unmatched = async (name: string) => {
+    const sums = outputOf(pool.end("sums", "pve/copy", "0"));
+    return Buffer.concat(await Array.fromAsync(outputOf(pool.end("unmatched", `pve/${name}`), sums))).toString();
+  };
+  // The range of zeros begins and ends within a chunk.
+  expect([await needed("old"), await needed("new")]).toEqual(["0\n", `${5 * CHUNK}\n`]);
+  expect([await unmatched("old"), await unmatched("new")]).toEqual([`${MIB}\n`, `${MIB + 4 * CHUNK}\n`]);
+  expect(await pool.run("unmatched", "pve/new")).toMatchObject({ exitCode: 1, stdout: "" });
+});
+
 test("trees of different shapes and heights differ in exactly the chunks that they do not share", async () => {
   using pool = new FilePool();
   const shapes = [

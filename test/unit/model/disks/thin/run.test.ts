@@ -182,19 +182,37 @@ it("a linked clone builds on its template's replica", async (sim) => {
   expect(transfers(sim)).toEqual(["tmx", "tmx"]);
 });
 
-test.each([
-  ["pve1", { data: 0.905 }],
-  ["pve1", { metadata: 0.905 }],
-  ["pve2", { data: 0.905 }],
-])("no snapshot is taken while the pool of %s has %j in use", (node, used) =>
-  simulate(THIN, async (sim) => {
-    await add(sim);
-    fillThinPool(sim.node(node), used);
-    transfers(sim);
-    expect(await errorOf(sim.run("pve1", sync()))).toMatchObject({ code: "E_COPY_ROOM" });
-    expect(sim.logged(/quiesce|lvcreate/)).toEqual([]);
-  }),
+test.each([{ data: 0.97 }, { metadata: 0.97 }])(
+  "a source that has %j in use takes the snapshot that lets its old one go, but none as its first",
+  (used) =>
+    simulate(THIN, async (sim) => {
+      await add(sim);
+      sim.write("100");
+      fillThinPool(sim.node("pve1"), used);
+      await sim.run("pve1", sync());
+      expectCurrent(sim);
+      for (const path of namesOn(sim, "pve1")) removeLv(sim.node("pve1"), path);
+      fillThinPool(sim.node("pve1"), used);
+      transfers(sim);
+      expect(await errorOf(sim.run("pve1", sync()))).toMatchObject({ code: "E_COPY_ROOM" });
+      expect(sim.logged(/quiesce|lvcreate/)).toEqual([]);
+    }),
 );
+
+it("a sync that does not fit into the target is not sent, and the guest is not paused for it again", async (sim) => {
+  await add(sim);
+  sim.write("100");
+  fillThinPool(sim.node("pve2"), { data: 0.905 });
+  transfers(sim);
+  expect(await errorOf(sim.runJob(JOB))).toBeDefined();
+  expect([transfers(sim), versionsOn(sim, "pve1").length]).toEqual([[], 1]);
+  const again = sim.run("pve1", (cluster) => syncOnce(cluster, { guest: "100", target: "pve2", id: JOB }));
+  expect(await errorOf(again)).toMatchObject({ code: "E_COPY_ROOM" });
+  expect(sim.logged(/quiesce|lvcreate/)).toEqual([]);
+  fillThinPool(sim.node("pve2"), { data: 0.5 });
+  await sim.runJob(JOB);
+  expectCurrent(sim);
+});
 
 it("a sync gives way to a backup, even to one that begins at the last moment", async (sim) => {
   await add(sim);
@@ -306,10 +324,10 @@ it("points, and then syncs, stop before the volume group cannot list any more vo
   const addVolumes = (count: number) => {
     for (let at = 0; at < count; at++) createLv(sim.node("pve1"), `pve/other-${count}-${at}`);
   };
-  addVolumes(330);
+  addVolumes(370);
   expect(await errorOf(takePoint(sim, "0100"))).toMatchObject({ code: "E_COPY_ROOM" });
   await sim.runJob(JOB);
-  addVolumes(100);
+  addVolumes(80);
   expect(await errorOf(sim.run("pve1", sync()))).toMatchObject({ code: "E_COPY_ROOM" });
 });
 

@@ -30,7 +30,7 @@ test("data and metadata cause an alert on either node long before anything is de
     expect([...ours(sim, "pve1"), ...ours(sim, "pve2")]).toHaveLength(2);
   }));
 
-test("only as much is given up as is needed, the owner is told, and replication continues", () =>
+test("points are given up before the base of the sync, the owner is told, and replication continues", () =>
   withReplica({}, async (sim) => {
     const node = sim.node("pve1");
     for (const day of [1, 2]) await takePoint(sim, `auto-2026010${day}-0000`);
@@ -39,10 +39,8 @@ test("only as much is given up as is needed, the owner is told, and replication 
       lvOn(node, name).data = [largeWrite("overwritten", 0.025 * thinPoolOn(node).dataBytes)];
     fillThinPool(node, { data: 0.96 });
     await sim.wait(3 * MINUTE);
-    expect(ours(sim, "pve1")).toEqual(["pve/tmx_vm-100-disk-0_auto-20260102-0000"]);
-    expect((await whats(sim)).join()).toContain(
-      "deleted unfinished transfers, the sync snapshots of guest 100, restore points of guest 100",
-    );
+    expect(ours(sim, "pve1")).toEqual([expect.stringContaining("_sync-")]);
+    expect((await whats(sim)).join()).toContain("deleted unfinished transfers, restore points of guest 100");
     const [write] = sim.write("100");
     await sim.runJob("100-thin0");
     expect(hasReached(sim, write)).toBe(true);
