@@ -67,6 +67,7 @@ async function runJob(cluster: Cluster, id: string, isRequested: boolean): Promi
     const cleared = {
       fail_count: 0,
       error: "",
+      code: undefined,
       fix: undefined,
       wasOffline: undefined,
       waitingSinceMs: undefined,
@@ -77,7 +78,14 @@ async function runJob(cluster: Cluster, id: string, isRequested: boolean): Promi
     const wasOffline = !(await cluster.isOnline(job.target).catch(() => false));
     const fix =
       error instanceof UserError ? error.fix : `on ${here.name}: journalctl -u ${syncUnit(job.guest)} -n 30`;
-    await record((old) => ({ fail_count: old.fail_count + 1, error: reasonOf(error), fix, wasOffline }));
+    const code = error instanceof UserError ? error.code : undefined;
+    await record((old) => ({
+      fail_count: old.fail_count + 1,
+      error: reasonOf(error),
+      code,
+      fix,
+      wasOffline,
+    }));
   }
 }
 

@@ -40,7 +40,7 @@ export function parseVolume(name: string): VolumeName | undefined {
 }
 
 const DISK = new RegExp(`^${DISK_PREFIX}(\\d+)-`);
-const CONTAINED_DISK = new RegExp(`\\b${DISK_PREFIX}(\\d+)-`);
+const CONTAINED_DISK = new RegExp(`(?:\\b|_)${DISK_PREFIX}(\\d+)-`);
 
 /** The VMID of the volume after which this one is named, whatever has been put in front. */
 export function vmidIn(name: string): string | undefined {

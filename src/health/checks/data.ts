@@ -75,11 +75,17 @@ function failedReplications(facts: InspectedCluster): Finding[] {
   return members.flatMap(({ name, failedCopies: failed = [] }) =>
     failed
       .filter((run) => !run.outOfSpace && !isWaiting(facts, run))
-      .map(({ guest, target, times, error, fix, lastMs }) => ({
+      .map(({ guest, target, times, error, fix, lacksRoom, lastMs }) => ({
         id: "replication",
         level: "danger",
         members: [name],
-        what: `replication of guest ${guest} from ${name} to ${target} has failed ${times === 1 ? "once" : `${times} times in a row`}`,
+        // The owner has to act, so this must not pass for the failure that an outage has caused before.
+        ...(lacksRoom && { guest }),
+        what:
+          `replication of guest ${guest} from ${name} to ${target} ` +
+          (lacksRoom
+            ? "is waiting for room"
+            : `has failed ${times === 1 ? "once" : `${times} times in a row`}`),
         why:
           (lastMs === 0
             ? "There is no replica yet"

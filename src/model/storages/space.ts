@@ -16,7 +16,8 @@ export interface SpaceNeed {
 /** A shortage of space. Its message has figures, so a finding, whose wording must not vary, uses `place` instead. */
 export class RoomError extends UserError {
   constructor(
-    readonly place: { readonly node: string; readonly pool: string },
+    /** With `isOfList`, the pool has space, but LVM cannot list more volumes. */
+    readonly place: { readonly node: string; readonly pool: string; readonly isOfList?: boolean },
     what: string,
     why: { likely: string; fix: string },
   ) {

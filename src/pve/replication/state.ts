@@ -18,6 +18,7 @@ const jobState = z.object({
   duration: z.coerce.number().default(0).catch(0),
   error: line.default("").catch(""),
   /** Only tailmox's own jobs say what to do about their error. */
+  code: line.optional().catch(undefined),
   fix: line.optional().catch(undefined),
 });
 
@@ -59,6 +60,8 @@ export interface FailedCopy extends ReplicaId {
   readonly times: number;
   readonly error: string;
   readonly fix?: string;
+  /** A job of tailmox has sent nothing, because it would not fit. */
+  readonly lacksRoom?: true;
   /** When the last good run began, in milliseconds since 1970. It is 0 if there was none. */
   readonly lastMs: number;
   /** The node that had no space for the last run, and the ID of the job. */
@@ -72,7 +75,7 @@ export function failedCopies(
   spaceErrors = "",
 ): FailedCopy[] {
   return parseReplicationState(state).flatMap(
-    ({ guest, target, fail_count: times, error, fix, last_sync: last }) => {
+    ({ guest, target, fail_count: times, error, code, fix, last_sync: last }) => {
       if (times === 0) return [];
       const job = jobs.find((one) => isSameReplica(one, { guest, target }));
       const node = job && nodeOutOfSpace(spaceErrors, job);
@@ -82,6 +85,7 @@ export function failedCopies(
         times,
         error,
         ...(fix && { fix }),
+        ...(code === "E_COPY_ROOM" && { lacksRoom: true as const }),
         lastMs: last * 1000,
         ...(node && { outOfSpace: { node, job: job.id } }),
       };

@@ -35,6 +35,7 @@ const stateJson = z.looseObject({
   fail_count: z.number().default(0),
   duration: z.number().default(0),
   error: line.default(""),
+  code: line.optional(),
   fix: line.optional(),
   /** The last run has failed because the target was offline. */
   wasOffline: z.boolean().optional(),

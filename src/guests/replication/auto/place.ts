@@ -218,7 +218,7 @@ class Placer implements Placement {
     );
     const facts = await this.readReplica(guest, name);
     const { sync } = await planSync(facts, request, mbit).catch((error: unknown) => {
-      if (!(error instanceof RoomError)) throw error;
+      if (!(error instanceof RoomError) || error.place.isOfList) throw error;
       const { node, pool } = error.place;
       throw node === source.name && !isThin(pool)
         ? sourceIsFull(node, snapshotNeeds(facts.onSource, facts.disks))

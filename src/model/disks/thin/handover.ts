@@ -87,7 +87,7 @@ export async function demote(
       isChanged,
     );
   const provisional = [...thin.volumes.values()].filter(
-    ({ name }) => name.startsWith(PROMOTING_PREFIX) && vmidIn(name.slice(PROMOTING_PREFIX.length)) === id,
+    ({ name }) => name.startsWith(PROMOTING_PREFIX) && vmidIn(name) === id,
   );
   await removeLvs(node, [...(mustSave ? [] : lvs), ...provisional]);
   const job = hasLeft && findJob(config, { guest: id, target: node.name });

@@ -58,7 +58,7 @@ export function transfersIn(lvs: readonly Lv[]): ThinHolding[] {
   return lvs
     .filter(({ name }) => name.startsWith(PARTIAL_PREFIX))
     .map((lv) => {
-      const guest = vmidIn(lv.name.slice(PARTIAL_PREFIX.length)) ?? "";
+      const guest = vmidIn(lv.name) ?? "";
       return { kind: "transfer", guest, timeMs: lv.createdMs, what: "unfinished transfers", lvs: [lv] };
     });
 }

@@ -189,10 +189,11 @@ export function syncWaits(
   kept: SyncChanges["kept"],
 ): RoomError {
   const [id, node] = [guest.id, target.node.name];
+  const replace = `replace the replica, which leaves guest ${id} without one until all of it has been sent again: tailmox replicate --remove ${id} ${node}; tailmox replicate ${id} ${node}`;
   if (!kept)
     return new RoomError(shortage.place, shortage.message, {
       likely: `the changes need room beside the old replica, which stays until they have arrived`,
-      fix: `${shortage.fix}. Or replace the replica, which leaves guest ${id} without one until all of it has been sent again: tailmox replicate --remove ${id} ${node}; tailmox replicate ${id} ${node}`,
+      fix: `${shortage.fix}. Or ${replace}`,
     });
   return new RoomError(
     shortage.place,
@@ -201,7 +202,8 @@ export function syncWaits(
       likely: `a large upgrade does this, and so does ransomware. ${node} keeps ${kept.point} until ${utcTime(kept.untilMs)} UTC`,
       fix:
         `look at the guest. If its data is damaged, go back: tailmox restore ${id} ${kept.point}. ` +
-        `If the change is intended, free up space on ${node}, or let the old version go: tailmox restore ${id} ${kept.point} --delete`,
+        `If the change is intended, free up space on ${node}, or let the old version go: tailmox restore ${id} ${kept.point} --delete. ` +
+        `If the sync still waits, ${replace}`,
     },
   );
 }

@@ -146,8 +146,8 @@ export function assertRoom(
 }
 
 function noRoom(node: string, { storage, pool, claim }: Demand, shortage: Shortage | undefined): RoomError {
-  const place = { node, pool: storage };
-  if (shortage?.of === "list")
+  const place = { node, pool: storage, isOfList: shortage?.of === "list" };
+  if (place.isOfList)
     return new RoomError(place, `the volume group ${pool.vg} on ${node} has too many volumes and snapshots`, {
       likely: `the area in which LVM lists them is ${Math.floor(pool.groupPercent)} % full, and Proxmox needs the rest`,
       fix: `delete snapshots or disks that you no longer need. To list them, run on ${node}: lvs ${pool.vg}`,

@@ -131,23 +131,25 @@ async function admit(ends: Ends, wanted: readonly Copy[], options: SendOptions) 
   let copies: (Copy & Measured)[] = [];
   for (const copy of wanted)
     copies.push(copy.input ? await measureWhole(from, copy) : await measureCopy(ends, copy));
-  const changedBytes = copies.reduce((sum, one) => sum + one.changedBytes, 0);
-  const purpose = (await options.purposeFor?.(changedBytes)) ?? options.purpose ?? "sync";
   const needsOf = () => copies.map((one) => ({ dataset: one.name, bytes: bytesToSend(one) }));
   const guest = vmidIn(wanted[0]?.name ?? "");
-  const fits = hasRoom(there, needsOf(), { purpose });
+  const given = options.purpose ?? "sync";
+  // A sync must not wait as an unusual one on an estimate, which is the whole disk if its base is lost.
+  const fits = hasRoom(there, needsOf(), { purpose: options.purposeFor ? "unusual sync" : given });
   // A point is not worth reading its data twice.
-  if (!fits && purpose !== "old point" && purpose !== "new point") {
+  if (!fits && given !== "old point" && given !== "new point") {
     const rough = copies;
     copies = [];
     for (const copy of rough) copies.push(await refine(ends, copy));
   }
+  const changedBytes = copies.reduce((sum, one) => sum + one.changedBytes, 0);
+  const purpose = (await options.purposeFor?.(changedBytes)) ?? given;
   options.onMeasured?.(needsOf());
   const spared = copies.flatMap((one) => {
     const name = originOf(one);
     return name === undefined ? [] : { vg: there.placeOf(one.name).vg, name };
   });
-  if (!fits) await makeRoom(to, needsOf(), { purpose, guest, spared });
+  if (!hasRoom(there, needsOf(), { purpose })) await makeRoom(to, needsOf(), { purpose, guest, spared });
   return { copies, needs: needsOf(), purpose };
 }
 
