@@ -26,6 +26,7 @@ export const SYNONYMS: Readonly<Record<string, string>> = {
   zfs: "pvesr",
   everyday: "daily life, bind mount, bind mounts, usb, terraform",
   backups: "backup, pbs, proxmox backup server, vzdump, live restore",
+  space: "free space, disk space, pool full, full pool, room, unusual change",
   "lvm-thin": "lvm, local-lvm, thin pool, thin snapshot",
   "guest-network":
     "guest address, guest ip, keep ip, dhcp, bridge, isolated bridge, subnet route, routes, vxlan, sdn, stretched lan, home lan",

@@ -34,6 +34,7 @@ import scripting from "../../docs/scripting.md" with { type: "text" };
 import settings from "../../docs/settings.md" with { type: "text" };
 import setupStages from "../../docs/setup-stages.md" with { type: "text" };
 import sites from "../../docs/sites.md" with { type: "text" };
+import space from "../../docs/space.md" with { type: "text" };
 import startWithoutQuorum from "../../docs/start-without-quorum.md" with { type: "text" };
 import stolenNode from "../../docs/stolen-node.md" with { type: "text" };
 import tailnet from "../../docs/tailnet.md" with { type: "text" };
@@ -90,6 +91,7 @@ const GROUPS: Readonly<Record<string, Pages>> = {
     "lvm-thin": lvmThin,
     zfs,
     "restore-points": restorePoints,
+    space,
     backups,
     protection,
     "guest-network": guestNetwork,
