@@ -124,6 +124,6 @@ function notFailedBack({ outcome, left }: FailbackResult): UserError | undefined
   const reasons = [...Map.groupBy(left, ({ why }) => why)];
   return new UserError("E_MOVE", `${formatGuests(left.map(({ guest }) => guest))} did not fail back`, {
     likely: reasons.map(([why, own]) => `${own.map(({ guest }) => guest).join(", ")}: ${why}`).join("\n"),
-    fix: [...new Set(left.map(({ fix }) => fix))].join("\n"),
+    fix: [...new Set(left.flatMap(({ fix }) => fix.split("\n")))].join("\n"),
   });
 }

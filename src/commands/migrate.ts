@@ -5,6 +5,7 @@ import { bridgePairs, riskFlag } from "../cli/flags.ts";
 import { type CommandContext, changeHere, type Done, DRY_RUN, openOwnCluster } from "../cli/run.ts";
 import { afterChanges, UserError } from "../errors.ts";
 import { formatGuests } from "../format.ts";
+import { orStaying } from "../guests/migrate/arrival.ts";
 import { planMigrations } from "../guests/migrate/migrate.ts";
 import { findMigrations, type MigrationRequest } from "../guests/migrate/plan.ts";
 import { applySteps } from "../host/step.ts";
@@ -95,7 +96,7 @@ async function migrate(
   phase[left.length > 0 ? "warn" : "ok"](`${migrations.length} to migrate`);
   screen.note(...left.map(({ guest, why }) => `!! ${guest.title} is not migrated: ${why}`));
   const plan = await planMigrations(cluster, migrations, request);
-  const guests = migrations
+  let guests = migrations
     .filter((one) => !plan.later.includes(one))
     .map(({ guest, way, cards = [] }) => ({
       guest: guest.id,
@@ -117,9 +118,17 @@ async function migrate(
   });
   if (migrations.length > 0 && !(await agreed({ ...plan, command: typedCommand() }, request, context)))
     return done("dry run", DRY_RUN);
-  await applySteps(cluster.here, plan.steps, screen).catch((error: unknown) => {
-    throw gate.passed === 0 ? error : afterChanges(error, "E_GUEST_FAILED");
-  });
+  const moves = plan.moves.map(({ migration: { guest }, step }) =>
+    orStaying(step, ({ likely }) => {
+      guests = guests.filter((one) => one.guest !== guest.id);
+      staying.push({ guest: guest.id, why: likely });
+    }),
+  );
+  await applySteps(cluster.here, [...plan.before, ...moves, ...plan.after], screen).catch(
+    (error: unknown) => {
+      throw gate.passed === 0 ? error : afterChanges(error, "E_GUEST_FAILED");
+    },
+  );
   const ended =
     guests.length > 0
       ? done("moved", `Migrated to ${target}: ${formatGuests(guests.map(({ guest }) => guest))}.`)

@@ -8,6 +8,7 @@ import type { Cluster } from "../model/cluster.ts";
 import { syncOnce } from "../model/disks/thin/run.ts";
 import { fateOf } from "../model/disks/thin/service/follow.ts";
 import { isBeingHandedOver } from "../model/records/migration.ts";
+import { RoomError } from "../model/storages/space.ts";
 import { lacksQuorum } from "../pve/membership.ts";
 import { guestOfJob, type ReplicationJob } from "../pve/replication/jobs.ts";
 import { syncUnit } from "../pve/replication/thin-jobs.ts";
@@ -50,10 +51,13 @@ async function runJob(cluster: Cluster, id: string, isRequested: boolean): Promi
     reason = why;
   };
   try {
+    const isForMove = isRequested && (await readThinStates(here, job.guest))[job.target]?.isForMove;
+    // It counts for one run, because such a run may displace the version from before an unusual change.
+    if (isForMove) await updateThinState(here, job, () => ({ isForMove: undefined }));
     const attempt = async () => {
       await assertMayRun(cluster, job);
       return routinely(`job ${id} replicates guest ${job.guest}`, () =>
-        syncOnce(cluster, job, { mustStop, onWait }),
+        syncOnce(cluster, job, { mustStop, onWait, ...(isForMove && { purpose: "command" }) }),
       );
     };
     const outcome = await pollUntil(BUSY_MS, 5_000, attempt, (one) => one !== "busy" || !isRequested);
@@ -70,6 +74,7 @@ async function runJob(cluster: Cluster, id: string, isRequested: boolean): Promi
       code: undefined,
       fix: undefined,
       wasOffline: undefined,
+      isTargetFull: undefined,
       waitingSinceMs: undefined,
     };
     await record(() => ({ ...cleared, last_sync: Math.floor(outcome.timeMs / 1000) }));
@@ -79,12 +84,15 @@ async function runJob(cluster: Cluster, id: string, isRequested: boolean): Promi
     const fix =
       error instanceof UserError ? error.fix : `on ${here.name}: journalctl -u ${syncUnit(job.guest)} -n 30`;
     const code = error instanceof UserError ? error.code : undefined;
+    const isOfSource = error instanceof RoomError && error.place.node === here.name;
+    const isTargetFull = (code === "E_COPY_ROOM" && !isOfSource) || undefined;
     await record((old) => ({
       fail_count: old.fail_count + 1,
       error: reasonOf(error),
       code,
       fix,
       wasOffline,
+      isTargetFull,
     }));
   }
 }

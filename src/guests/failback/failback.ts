@@ -6,11 +6,19 @@
  * A guest that cannot return is reported, and does not hold the others back.
  */
 
-import { afterChanges } from "../../errors.ts";
+import { afterChanges, obstacleOf } from "../../errors.ts";
 import { applySteps } from "../../host/step.ts";
 import { agreed, type Consent, type Ui } from "../../host/ui.ts";
 import type { Cluster } from "../../model/cluster.ts";
-import { findReturning, type Selection, type Staying, untilReady } from "./find.ts";
+import { orStaying } from "../migrate/arrival.ts";
+import {
+  findReturning,
+  type Returning,
+  type Selection,
+  type Staying,
+  stayingFor,
+  untilReady,
+} from "./find.ts";
 import { planOffline } from "./offline.ts";
 import {
   type FailbackPlan,
@@ -62,10 +70,15 @@ export async function failBack(cluster: Cluster, options: FailbackOptions, ui: U
   phase.update("checking the nodes");
   const plan = await (options.undo ? planUndo : planFailback)(cluster, ready, options);
   const moves = [...direct.flatMap(({ moves }) => moves), ...plan.moves];
+  const full: Staying[] = [];
+  const skippable = moves.map((move) => ({
+    ...move,
+    step: orStaying(move.step, (error) => full.push(stayingFor(move.guest, error))),
+  }));
   const steps = [
     ...direct.flatMap(({ before }) => before),
     ...plan.before,
-    ...withStartDelays(moves),
+    ...withStartDelays(skippable),
     ...plan.after,
   ];
   const left = [...staying, ...unready, ...plan.staying];
@@ -101,7 +114,12 @@ export async function failBack(cluster: Cluster, options: FailbackOptions, ui: U
     throw afterChanges(error, "E_GUEST_FAILED");
   });
   const done = options.undo ? "undone" : "failed back";
-  if (served.length === 0) return { outcome: guests.length > 0 ? done : "nothing to do", guests, left };
+  const moved = guests.filter(({ guest }) => !full.some((one) => one.guest === guest));
+  if (served.length === 0) {
+    const reasons = moved.length > 0 && !options.undo ? await presentReasons(cluster, refused, options) : [];
+    const now = left.map((one) => reasons.find(({ guest }) => guest === one.guest) ?? one);
+    return { outcome: moved.length > 0 ? done : "nothing to do", guests: moved, left: [...now, ...full] };
+  }
   const waiting = ui.progress.phase("Storages", "waiting for the guests that serve them");
   await untilServed(cluster, served);
   waiting.ok("the wait has ended");
@@ -109,7 +127,14 @@ export async function failBack(cluster: Cluster, options: FailbackOptions, ui: U
   const next = await failBack(cluster, { ...options, guests: ids }, ui).catch((error: unknown) => {
     throw afterChanges(error, "E_GUEST_FAILED");
   });
-  return { outcome: done, guests: [...guests, ...next.guests], left: [...remaining, ...next.left] };
+  return { outcome: done, guests: [...moved, ...next.guests], left: [...remaining, ...full, ...next.left] };
+}
+
+/** What the other guests have brought along changes what is missing, and what deleting their saved data would free. */
+async function presentReasons(cluster: Cluster, refused: readonly Returning[], options: FailbackOptions) {
+  const reasons: Staying[] = [];
+  await obstacleOf(async () => reasons.push(...(await planFailback(cluster, refused, options)).staying));
+  return reasons;
 }
 
 function guestsIn({ moves, staying }: FailbackPlan): string[] {

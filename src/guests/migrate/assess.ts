@@ -87,7 +87,7 @@ export async function readDestination(
   return {
     node,
     network,
-    claimSpace: spaceCheck(),
+    claimSpace: spaceCheck(cluster, node, guests),
     async failbackOf(guest) {
       // The cards get their bridges from the table, which needs no restart.
       const returning = returningCards(network, records, guest, node.name);

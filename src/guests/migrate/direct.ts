@@ -169,7 +169,7 @@ export async function catchUp(cluster: Cluster, { guest, source, target }: Migra
   const job = findJob(await cluster.config(), { guest: guest.id, target: target.name });
   for (let round = 0; job && round < 3; round++) {
     const beganMs = clock.monotonic();
-    await driver.sync(cluster, source, job.id);
+    await driver.sync(cluster, source, job.id, "for a move");
     if (clock.monotonic() - beganMs < 60_000) return;
   }
 }

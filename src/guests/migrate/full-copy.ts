@@ -5,6 +5,7 @@
 
 import { longTime, size } from "../../format.ts";
 import type { Cluster } from "../../model/cluster.ts";
+import { bytesOf } from "../../model/disks/replicas.ts";
 import { moveAdvice } from "../../model/protection-plan/move-advice.ts";
 import { sendingMs } from "../../model/records/initial-syncs.ts";
 import { isOn, type Section } from "../../pve/files/section-file.ts";
@@ -46,6 +47,18 @@ export interface FullCopy extends Required<CopyOptions> {
   readonly reason: { readonly message: string; readonly fix?: string };
   readonly volumes: readonly GuestVolume[];
   readonly whyNotLive: string | undefined;
+  /** space.ts checks these. */
+  readonly needs: readonly CopyNeed[];
+  /** The way on for an owner who knows better than the disks' sizes. */
+  readonly byHand: string;
+}
+
+interface CopyNeed {
+  readonly storage: string;
+  /** A name in its pool, if it is on ZFS or LVM-thin. */
+  readonly dataset: string | undefined;
+  readonly bytes: number;
+  readonly freeBytes: number;
 }
 
 /** Whether it is one of the volumes that a migration has to bring along. */
@@ -88,11 +101,18 @@ export async function planFullCopy(
 
   // Proxmox leaves a storage that is not mapped as it is.
   const storages = new Map<string, string>();
+  const needs: CopyNeed[] = [];
   for (const [id, group] of Map.groupBy(volumes, ({ storageId = "" }) => storageId)) {
     const chosen = chooseStorage(route, group, free, whyNotLive === undefined);
     if (!chosen)
       throw refusal(guest, noStorage(route, group, whyNotLive), viaDirectory(route, group) + orReplicate);
     if (chosen !== id) storages.set(id, chosen);
+    needs.push({
+      storage: chosen,
+      dataset: datasetIn(config.storages, `${chosen}:copy`),
+      bytes: bytesIn(group),
+      freeBytes: spaces.find(({ storage }) => storage === chosen)?.avail ?? 0,
+    });
     free.set(chosen, (free.get(chosen) ?? 0) - bytesIn(group));
   }
   const options = {
@@ -100,14 +120,25 @@ export async function planFullCopy(
     limitMbit: own.limitMbit,
     expectedMs: Math.round(sendingMs(bytesIn(volumes), mbit)),
   };
-  const [full, left = 0] = [...free].find(([, bytes]) => bytes < 0) ?? [];
-  if (full === undefined) return { ...options, reason, volumes, whyNotLive };
   const command = migrateCommand(guest, target.name, whyNotLive === undefined, options).join(" ");
-  throw refusal(
-    guest,
-    `${full} on ${target.name} lacks ${size(-left)} for the full size of its disks`,
-    `free up space there. If you know that its data fits, run on ${source.name}${whyNotLive ? ", with the guest stopped" : ""}: ${command}`,
-  );
+  const byHand = `if you know that its data fits, run on ${source.name}${whyNotLive ? ", with the guest stopped" : ""}: ${command}`;
+  return { ...options, reason, volumes, whyNotLive, needs, byHand };
+}
+
+/** Says which of the chosen storages has too little room for this copy, together with those `before` it. */
+export function lacksFullSize(
+  target: PveNode,
+  copy: FullCopy,
+  before: readonly FullCopy[] = [],
+  isChecked = (_: CopyNeed) => true,
+): string | undefined {
+  const all = [...before, copy].flatMap(({ needs }) => needs);
+  for (const { storage, freeBytes } of copy.needs.filter(isChecked)) {
+    const missing = bytesOf(all.filter((one) => one.storage === storage)) - freeBytes;
+    if (missing > 0)
+      return `${storage} on ${target.name} lacks ${size(missing)} for the full size of its disks`;
+  }
+  return undefined;
 }
 
 /** Plans the return of a guest that is off after `copy`. The other arguments are those of the way there. */
@@ -133,7 +164,10 @@ export async function planCopyBack(
       guest: await readSetup(viewFrom(target, config, guest.id), guest.id),
       whyNotLive: () => "it is stopped",
     };
-    return await planFullCopy(route, copy.reason, synced);
+    const back = await planFullCopy(route, copy.reason, synced);
+    const lacking = back && lacksFullSize(source, back);
+    if (lacking) throw refusal(guest, lacking, `free up space there. Or ${back.byHand}`);
+    return back;
   } catch (error) {
     // The plan asks for the disks' full size, but their data has just fitted where it came from.
     if (origins.size === copy.storages.size) return { ...copy, storages: origins };

@@ -72,7 +72,7 @@ async function changeOwner(cluster: Cluster, { guest: planned, source, target }:
   if (text === undefined || !job || !isAsPlanned(config, text, planned))
     throw changed(guest, "it has been locked, or its disks, snapshots or replication differ from the plan");
   const snapshots = snapshotNames(parseGuestConfig(text));
-  await driver.sync(cluster, source, job.id);
+  await driver.sync(cluster, source, job.id, "for a move");
   await driver.promote(cluster, target, guest, { wasStopped: true });
   if (snapshots.length > 0) await saveConfig(cluster.here, { guest: guest.id, takenMs }, text);
   // The sync may have recorded aliases.

@@ -38,6 +38,7 @@ import { offloadWarnings } from "../../tailnet/cli/offload.ts";
 import { confirmRoutes } from "../network/confirm.ts";
 import { type PlannedSync, planSyncs } from "../replication/plan.ts";
 import { readQueue } from "../replication/queue.ts";
+import { makeRoomFor, spaceNotes, unlessFull } from "./arrival.ts";
 import { forgetReturned, prepareCards, settleAnywhere, settleOn } from "./cards.ts";
 import { removeOldCloudInit } from "./cloud-init.ts";
 import { catchUp, migrateDirectly, migrateOffline, type Outcome } from "./direct.ts";
@@ -98,6 +99,7 @@ export async function planMigrations(
       ),
       ...new Set(planned.flatMap(({ facts }) => facts.notes)),
       ...snippets.warnings,
+      ...(await spaceNotes(cluster, now)),
       ...(await offloadWarnings(migrations.map(({ source }) => source))),
       ...migrations.flatMap(({ failback, remarks = [] }) => [...remarks, ...(failback?.warnings ?? [])]),
       ...now
@@ -178,6 +180,7 @@ async function migrateGuest(
     migration.wiring && !failback ? "its cards are on the right bridges" : "nothing to restore";
   if (!isOnTarget) {
     await driver.keepBases(target, await readFailovers(cluster.here, guest.id));
+    await unlessFull(cluster, migration, () => makeRoomFor(cluster, migration));
     await removeOldCloudInit(cluster, guest, target);
     await forgetOrigin(cluster, guest);
   }
@@ -186,7 +189,8 @@ async function migrateGuest(
     const needsRecord = !isOnTarget && (migration.isHandover || haState !== undefined);
     if (needsRecord) await record();
     try {
-      if (!isOnTarget) await migrateStopped(cluster, migration, haState, onProgress);
+      if (!isOnTarget)
+        await unlessFull(cluster, migration, () => migrateStopped(cluster, migration, haState, onProgress));
     } finally {
       if (needsRecord || earlier) await endMigration(cluster, guest.id);
     }
@@ -198,7 +202,7 @@ async function migrateGuest(
   // For a guest that is off already, a separate sync would only prolong the downtime.
   if (initialSyncs && (!unfinished || (await cluster.guests.isRunning(source, guest)))) {
     onProgress("sending the latest changes");
-    await catchUp(cluster, migration);
+    await unlessFull(cluster, migration, () => catchUp(cluster, migration));
   }
   await prepareCards(cluster, migration, onProgress);
   assertNotStopped();

@@ -25,6 +25,7 @@ import { readMachine, whyNotLive } from "./live.ts";
 import { findWiring, hasPendingLan, needsRepair, type Wiring } from "./plan-cards.ts";
 import { assertHasOrigins, assertMayLeaveHa, assertMayMigrate, disabledJob, refuseAll } from "./refusals.ts";
 import { assertKeepsRouting } from "./router.ts";
+import type { SpaceClaim } from "./space.ts";
 import { findTransport, handoverNotes, onTargetStorages, type Transport } from "./transport.ts";
 
 export interface MigrationRequest extends Choices {
@@ -58,6 +59,8 @@ export interface Migration extends Transport {
   /** What becomes of its network cards. It is undefined if the guest is on the target already. */
   readonly cards?: readonly CardReach[];
   readonly wiring?: Wiring | undefined;
+  /** It is undefined if the guest is on the target already. */
+  readonly space?: SpaceClaim;
   /** The command that tries again, unless that is `tailmox migrate`. */
   readonly retry?: string;
 }
@@ -277,14 +280,14 @@ async function findMigration(
   const disabled = initialSyncs?.length === 0 ? disabledJob(guest, facts?.job) : undefined;
   refuseAll(guest, [disabled, await obstacleOf(() => assertHasOrigins(cluster, guest, target))]);
   if (staysOff && fullCopy) await assertMayLeaveHa(cluster, guest);
-  if (facts) destination.claimSpace(guest, facts);
+  const space = await destination.claimSpace(guest, facts, fullCopy);
 
   const rates = [limitMbit ?? [], expectedRate(source.name, target.name, uplinks) ?? []].flat();
   const mbit = rates.length > 0 ? Math.min(...rates) : undefined;
-  const bytes = bytesOf(facts?.unsent ?? []);
+  const bytes = bytesOf(space.unsent);
   const first =
     bytes > 0 ? `send ${size(bytes)}${mbit ? ` (${longTime(sendingMs(bytes, mbit))})` : ""}, then ` : "";
-  const migration = { guest, source, target, unfinished, failback, ...transport, ...checked };
+  const migration = { guest, source, target, unfinished, failback, space, ...transport, ...checked };
   const restore = formatFailback(failback);
   const also = restore === undefined ? "" : ` and ${restore}`;
   const copying = fullCopy ? `. ${formatFullCopy(fullCopy)}` : "";

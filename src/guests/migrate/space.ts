@@ -1,35 +1,117 @@
-import { dirname } from "node:path/posix";
+import { obstacleOf } from "../../errors.ts";
 import { size } from "../../format.ts";
-import type { Replica } from "../../model/disks/replicas.ts";
+import type { Cluster } from "../../model/cluster.ts";
+import { bytesOf, type Replica } from "../../model/disks/replicas.ts";
+import { measureNextSyncs, type NextSync } from "../../model/disks/thin/next-sync.ts";
 import { findShortage, freeUpAdvice, type SpaceNeed, snapshotNeeds } from "../../model/storages/space.ts";
+import { assertIntake, type Intake, type Wording } from "../../model/versions/intake.ts";
 import type { GuestSetup } from "../../pve/guests/guest.ts";
+import type { PveNode } from "../../pve/nodes.ts";
 import { SNAPSHOT_BYTES } from "../../storage/pool.ts";
 import { poolOf } from "../../storage/volume-names.ts";
+import { type FullCopy, lacksFullSize } from "./full-copy.ts";
 import { refusal } from "./refusals.ts";
 
-/**
- * Returns a check for the guests that migrate to one node, which share its space. The check throws E_MOVE if the
- * replication run of a migration would fail. It asks for no safety margin, because a migration may be the way off a
- * node that is worse.
- */
-export function spaceCheck(): (guest: GuestSetup, facts: Replica) => void {
-  const accepted: SpaceNeed[] = [];
-  return (guest, { guest: { volumes }, source, target, onSource, onTarget, unsent }) => {
-    const before = accepted.filter(({ dataset }) => onTarget.has(dirname(dataset)));
-    const ends = [
-      [source.name, onSource, snapshotNeeds(onSource, volumes), "the snapshot that a migration takes"],
-      [target.name, onTarget, [...before, ...unsent], "the data that has yet to be sent"],
-    ] as const;
-    for (const [node, datasets, needs, purpose] of ends) {
-      const shortage = findShortage(datasets, needs, SNAPSHOT_BYTES);
-      if (!shortage) continue;
-      const { parent, missing } = shortage;
-      throw refusal(
-        guest,
-        `${parent} on ${node} lacks ${size(missing)} for ${purpose}`,
-        freeUpAdvice(node, poolOf(parent), missing),
-      );
-    }
-    accepted.push(...unsent);
+export interface SpaceClaim {
+  readonly guest: string;
+  /** What replication has yet to send. */
+  readonly unsent: readonly SpaceNeed[];
+  /** What Proxmox copies into pools. */
+  readonly copied: readonly SpaceNeed[];
+  /** What the old replica frees afterwards, as negative needs: at least, and once the guest's points have given way. */
+  readonly freed: Readonly<Record<"least" | "most", readonly SpaceNeed[]>>;
+  /** `unsent` lacks a disk whose changes only its sync can find. */
+  readonly isIncomplete: boolean;
+  readonly wording: Wording;
+}
+
+/** Returns a check for these guests, which migrate to one node. The check throws E_MOVE if a guest does not fit. */
+export function spaceCheck(cluster: Cluster, target: PveNode, guests: readonly GuestSetup[]) {
+  const measured = new Map<string, Promise<Map<string, NextSync>>>();
+  const measure = (source: PveNode) => {
+    const ids = guests.flatMap(({ id, home }) => (home === source.name ? id : []));
+    const found = measured.get(source.name) ?? measureNextSyncs(source, target, ids);
+    measured.set(source.name, found);
+    return found;
+  };
+  const accepted: SpaceClaim[] = [];
+  const copies: FullCopy[] = [];
+  return async (guest: GuestSetup, facts: Replica | undefined, copy: FullCopy | undefined) => {
+    if (facts) assertSourceRoom(guest, facts);
+    const isReplicated = facts?.jobKind === "thin" && facts.job !== undefined;
+    const claim = claimOf(guest, target, facts, copy, isReplicated ? await measure(facts.source) : new Map());
+    const lacking = copy && lacksFullSize(target, copy, copies, ({ dataset }) => dataset === undefined);
+    if (lacking) throw refusal(guest, lacking, `free up space there. Or ${copy.byHand}`);
+    const intake = intakeOf(target, [...accepted, claim], "most");
+    const obstacle = await obstacleOf(() => assertIntake(cluster, intake, claim.wording));
+    if (obstacle?.code === "E_COPY_ROOM") throw refusal(guest, obstacle.message, obstacle.fix);
+    if (obstacle) throw obstacle;
+    accepted.push(claim);
+    if (copy) copies.push(copy);
+    return claim;
+  };
+}
+
+/** It asks for no margin, because a migration may be the way off a node that is full. */
+function assertSourceRoom(guest: GuestSetup, { guest: { volumes }, source, onSource, jobKind }: Replica) {
+  // transport.ts has asked a thin pool, whose points may give way.
+  const shortage =
+    jobKind === "zfs" && findShortage(onSource, snapshotNeeds(onSource, volumes), SNAPSHOT_BYTES);
+  if (!shortage) return;
+  const { parent, missing } = shortage;
+  throw refusal(
+    guest,
+    `${parent} on ${source.name} lacks ${size(missing)} for the snapshot that a migration takes`,
+    freeUpAdvice(source.name, poolOf(parent), missing),
+  );
+}
+
+function claimOf(
+  { id }: GuestSetup,
+  target: PveNode,
+  facts: Replica | undefined,
+  copy: FullCopy | undefined,
+  syncs: ReadonlyMap<string, NextSync>,
+): SpaceClaim {
+  const disks = (facts?.unsent ?? []).map((need, index) => ({
+    ...need,
+    sync: syncs.get(facts?.guest.volumes[index]?.dataset ?? ""),
+  }));
+  const freed = (bound: "least" | "most") =>
+    disks.flatMap(({ dataset, sync }) =>
+      sync?.bytes === undefined ? [] : { dataset, bytes: -Math.min(sync.bytes, sync.freed[bound]) },
+    );
+  const ways = [
+    ...(facts?.job
+      ? [
+          `delete the old replica, so that the next run sends the whole guest. It has no replica until then: tailmox replicate ${id} ${target.name} --remove`,
+        ]
+      : []),
+    ...(copy?.reason.fix ? [`let it migrate with a restart, on top of a replica: ${copy.reason.fix}`] : []),
+    ...(copy ? [copy.byHand] : []),
+  ];
+  return {
+    guest: id,
+    unsent: disks.map(({ dataset, bytes, sync }) => ({ dataset, bytes: sync?.bytes ?? bytes })),
+    copied: (copy?.needs ?? []).flatMap(({ dataset, bytes }) => (dataset ? { dataset, bytes } : [])),
+    freed: { least: freed("least"), most: freed("most") },
+    isIncomplete: disks.some(({ sync }) => sync && sync.bytes === undefined),
+    wording: { what: copy ? "the full size of its disks" : "the data that has yet to be sent", ways },
+  };
+}
+
+/** What the pools of the last guest hold at its peak, before its old replica is deleted. */
+export function intakeOf(target: PveNode, claims: readonly SpaceClaim[], bound: "least" | "most"): Intake {
+  const own = claims.slice(-1).flatMap(({ unsent, copied }) => [...unsent, ...copied]);
+  const before = claims
+    .slice(0, -1)
+    .flatMap(({ unsent, copied, freed }) => [...unsent, ...copied, ...freed[bound]])
+    .filter(({ dataset }) => own.some((one) => poolOf(one.dataset) === poolOf(dataset)));
+  const purpose = bytesOf(own) > SNAPSHOT_BYTES ? "command" : "rescue";
+  return {
+    node: target.name,
+    purpose,
+    needs: [...before, ...own],
+    incoming: claims.map(({ guest }) => guest),
   };
 }

@@ -5,8 +5,9 @@ import { counted } from "../../format.ts";
 import type { Cluster } from "../../model/cluster.ts";
 import type { Replica } from "../../model/disks/replicas.ts";
 import { replicatedGuest } from "../../model/disks/replicated-guest.ts";
-import { readThin } from "../../model/disks/thin/pools.ts";
-import { assertRoom } from "../../model/disks/thin/room.ts";
+import { assertPlanned, planRoom } from "../../model/disks/thin/room.ts";
+import { readStore } from "../../model/disks/thin/store.ts";
+import { basePurpose } from "../../model/disks/thin/take.ts";
 import { blockingDisks, planProtection, replicatedDisks } from "../../model/protection-plan/plan.ts";
 import { fixOf, whyOf } from "../../model/protection-plan/wording.ts";
 import { isReplicated, isSet, nextSettings, snapshotNames, volumesOf } from "../../pve/guests/config.ts";
@@ -79,9 +80,12 @@ export async function findTransport(
   if (unsent.length > 0 && (isHandover || (blocking.length > 0 && !job && !hasZfsJob)))
     return copyAll(reason);
   if (isHandover) {
-    // A nearly full pool gets no snapshot for the last sync, and moving a guest away is how the owner makes room.
+    // A pool with no room left gets no snapshot for the last sync, and moving a guest away is how the owner makes room.
+    const store = await readStore(source);
+    const purpose = job ? basePurpose(store.lvs, guest.id, target) : "replica";
     const needs = synced.map((dataset) => ({ dataset, bytes: 0 }));
-    const shortage = await obstacleOf(async () => assertRoom(source.name, await readThin(source), needs));
+    const plans = await planRoom(source, needs, { purpose }, store);
+    const shortage = await obstacleOf(() => assertPlanned(source.name, plans));
     if (shortage?.code === "E_COPY_ROOM") return copyAll(summaryOf(shortage));
     if (shortage) throw shortage;
   }

@@ -1,4 +1,4 @@
-import { UserError } from "../../errors.ts";
+import { obstacleOf, UserError } from "../../errors.ts";
 import { size } from "../../format.ts";
 import type { Plan, Step } from "../../host/step.ts";
 import { agreed, type Ui } from "../../host/ui.ts";
@@ -7,6 +7,7 @@ import { refuseFor } from "../../model/activity/rules.ts";
 import type { Cluster } from "../../model/cluster.ts";
 import { driver } from "../../model/disks/disks.ts";
 import type { Copy, MountedVolume } from "../../model/disks/driver.ts";
+import { syncSoon } from "../../model/disks/replicas.ts";
 import {
   changeFailovers,
   deleteFailover,
@@ -199,6 +200,11 @@ function planDelete(
       await (isKeepingDisks
         ? setSavedDisks(here, failover, disks.savedDisks)
         : deleteFailover(here, nameOf(failover)));
+      // On ZFS most of the space is in the origin snapshots, which only a replication run deletes.
+      const jobs = freed.savedDisks.some(({ origin }) => origin)
+        ? await cluster.replication.jobs(failover.guest)
+        : [];
+      for (const job of jobs) if (job.kind === "zfs") await obstacleOf(() => syncSoon(cluster, job));
       return "deleted";
     },
   };

@@ -3,7 +3,7 @@
 import { size } from "../../format.ts";
 import { failoversOf, type InspectedCluster, type InspectedNode } from "../../model/inspection/inspected.ts";
 import { type FailoverRecord, formatSavedData, isWholeDisk, nameOf } from "../../model/records/failovers.ts";
-import type { SavedInPool } from "../../model/records/saved-space.ts";
+import { deletionCommand, type SavedInPool } from "../../model/records/saved-space.ts";
 import { shownName } from "../../storage/volume-names.ts";
 import type { Finding } from "../finding.ts";
 
@@ -36,8 +36,7 @@ function costlyData(
     .flatMap((one) => [records.get(one.record) ?? []].flat().map((data) => ({ ...one, data })))
     .sort((a, b) => b.keptBytes - a.keptBytes);
   if (!largest) return [];
-  const command = ({ data, point }: typeof largest) =>
-    `tailmox restore ${data.guest} ${point} --delete${data.savedDisks.some(isWholeDisk) ? " --accept-risk whole-disk" : ""}`;
+  const command = ({ data, point }: typeof largest) => deletionCommand(data, point);
   const amounts = pools.map(
     ({ name, keptBytes, totalBytes }) =>
       `${size(keptBytes)} of ${shownName(name)} (${Math.round((100 * keptBytes) / totalBytes)} %)`,

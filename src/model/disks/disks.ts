@@ -136,8 +136,9 @@ export const driver = {
   ...onlyOnZfs,
   /** Makes an empty volume on ZFS. */
   create: (node: PveNode, volume: string, bytes: number) => node.zfs.createVolume(volume, bytes),
-  /** Runs a job to its end. Throws E_COPY_FAILED. */
-  sync: ({ replication }: Cluster, source: Host, job: string) => replication.run(source, job),
+  /** Runs a job to its end. Throws E_COPY_FAILED, or E_COPY_ROOM if a move does not fit into a thin pool. */
+  sync: ({ replication }: Cluster, source: Host, job: string, why?: "for a move") =>
+    replication.run(source, job, why),
   /** This follows `exchange`. On LVM-thin, the next sync builds on the same base as before. */
   async rebase(cluster: Cluster, change: DataSwitch): Promise<void> {
     if (splitSwitch(change).some(([one]) => one === zfs)) await rebaseReplicas(cluster, change);

@@ -1,6 +1,7 @@
 import { z } from "zod";
 import { line } from "../../host/json.ts";
 import type { StateFile } from "../../host/state-file.ts";
+import { type FailoverRecord, isWholeDisk } from "./failovers.ts";
 
 const poolJson = z.object({
   name: line,
@@ -33,3 +34,8 @@ export const SAVED_SPACE_STATE: StateFile<SavedSpace> = {
   records: "how much space saved data takes on this node",
   fix: `have it measured again: rm ${PATH}`,
 };
+
+/** `point` is the name of the data in the list of restore points. */
+export function deletionCommand({ guest, savedDisks }: FailoverRecord, point: string): string {
+  return `tailmox restore ${guest} ${point} --delete${savedDisks.some(isWholeDisk) ? " --accept-risk whole-disk" : ""}`;
+}

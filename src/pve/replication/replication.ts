@@ -60,7 +60,7 @@ export interface Replication {
   deleteEntry(source: Host, job: Pick<ReplicationJob, "id" | "guest">): Promise<void>;
 
   /** Runs a job to its end. The run survives tailmox, because a killed run may leave the guest's file systems frozen. */
-  run(source: Host, job: string): Promise<void>;
+  run(source: Host, job: string, why?: "for a move"): Promise<void>;
   /** Makes a job due, without waiting for its run. */
   scheduleNow(source: Host, job: string): Promise<void>;
   /** Whether no replication run and no migration of a guest is under way on a node, or ends within `waitSeconds`. */
@@ -175,9 +175,9 @@ export function openReplication(nodes: Nodes): Replication {
       await changeStorage(source, ["flock", migrationLock(guest), "true"]);
     },
 
-    run: async (source, job) =>
+    run: async (source, job, why) =>
       kindOfJob(job) === "thin"
-        ? runThinJob(source, await existing(job), RUN_MS)
+        ? runThinJob(source, await existing(job), RUN_MS, why !== undefined)
         : changeStorage(source, ["pvesr", "run", "--id", job], { timeoutMs: RUN_MS, inScope: true }),
     scheduleNow: async (source, job) =>
       kindOfJob(job) === "thin"

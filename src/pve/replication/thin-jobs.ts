@@ -19,7 +19,7 @@ import type { GuestSetup } from "../guests/guest.ts";
 import { marksOf } from "../guests/identity.ts";
 import { type ListedTask, REPLACING, readListedTasks } from "../guests/task-lists.ts";
 import { guestOfJob, parseJob, type ReplicationJob } from "./jobs.ts";
-import { readThinStates } from "./thin-state.ts";
+import { readThinStates, updateThinState } from "./thin-state.ts";
 
 /** Adds a job with these settings, unless the guest has one to this target. */
 export async function createThinJob(
@@ -102,13 +102,21 @@ export function stopRun(source: Host, guest: string): Promise<void> {
 }
 
 /** A run that is under way may have begun before the guest's last write, so this waits for it and starts another. */
-export async function runThinJob(source: Host, job: ReplicationJob, timeoutMs: number): Promise<void> {
+export async function runThinJob(
+  source: Host,
+  job: ReplicationJob,
+  timeoutMs: number,
+  isForMove = false,
+): Promise<void> {
   const read = async () => (await readThinStates(source, job.guest))[job.target];
   const startedMs = clock.monotonic();
   let before = 0;
   const hasStarted = await waitFor(timeoutMs, 1_000, async () => {
     if (await isSyncing(source, job.guest)) return false;
-    before = (await read())?.runs ?? 0;
+    const state = await read();
+    before = state?.runs ?? 0;
+    // An older release ignores this field, whereas it would refuse an argument.
+    if ((state?.isForMove ?? false) !== isForMove) await updateThinState(source, job, () => ({ isForMove }));
     return startRun(source, job.id, "now");
   });
   while (!hasStarted || (await isSyncing(source, job.guest))) {
@@ -119,11 +127,18 @@ export async function runThinJob(source: Host, job: ReplicationJob, timeoutMs: n
   }
   const state = await read();
   if (!state || state.runs <= before) throw failed(job.id, source, "its run was interrupted");
-  if (state.fail_count > 0) throw failed(job.id, source, state.error, state.fix);
+  const code = isForMove && state.isTargetFull ? "E_COPY_ROOM" : undefined;
+  if (state.fail_count > 0) throw failed(job.id, source, state.error, state.fix, code);
 }
 
-function failed(job: string, { name }: Reader, likely: string, fix?: string): UserError {
-  return new UserError("E_COPY_FAILED", `the replication job ${job} failed on ${name}`, {
+function failed(
+  job: string,
+  { name }: Reader,
+  likely: string,
+  fix?: string,
+  code?: "E_COPY_ROOM",
+): UserError {
+  return new UserError(code ?? "E_COPY_FAILED", `the replication job ${job} failed on ${name}`, {
     likely,
     fix: fix ?? `on ${name}: journalctl -u ${syncUnit(guestOfJob(job))} -n 30`,
   });

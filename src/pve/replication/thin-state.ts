@@ -39,6 +39,10 @@ const stateJson = z.looseObject({
   fix: line.optional(),
   /** The last run has failed because the target was offline. */
   wasOffline: z.boolean().optional(),
+  /** The last run has failed because the target had no room. */
+  isTargetFull: z.boolean().optional(),
+  /** The command that has asked for the next run is moving the guest to the target. */
+  isForMove: z.boolean().optional(),
   /** Since when its runs have been giving way. */
   waitingSinceMs: z.number().optional(),
   /** Counts the runs that have ended, by which a command recognises the result of its own. */

@@ -9,14 +9,7 @@ import { routinely } from "../../../host/unattended.ts";
 import type { Section } from "../../../pve/files/section-file.ts";
 import { findLv, type Lv, listThin, lvPath, type ThinPool } from "../../../storage/thin/list.ts";
 import { THIN_PREFIX } from "../../../storage/volume-names.ts";
-import {
-  type Claim,
-  type Decision,
-  decideSpace,
-  type Purpose,
-  type Shortage,
-  shortageOf,
-} from "../../space/decide.ts";
+import { type Claim, type Decision, decideSpace, type Shortage, shortageOf } from "../../space/decide.ts";
 import { percentOf, roomBefore } from "../../space/limits.ts";
 import { RoomError, type SpaceNeed } from "../../storages/space.ts";
 import { asPool, isIn, measureHoldings, pointsIn, type ThinHolding, usedIn } from "./holdings.ts";
@@ -128,21 +121,6 @@ export async function makeRoom(
     const left = await readShortage();
     if (left) throw noRoom(node.name, plan, left);
   }
-}
-
-/** Throws E_COPY_ROOM unless the needs fit without anything giving way. */
-export function assertRoom(
-  node: string,
-  thin: ThinNode,
-  needs: readonly SpaceNeed[],
-  purpose: Purpose = "sync",
-): void {
-  const lvs = [...thin.volumes.values()];
-  const demands = demandsOf(thin, needs, { purpose });
-  assertPlanned(
-    node,
-    demands.map((one) => ({ ...one, decision: decideSpace<ThinHolding>(asPool(one.pool, lvs), one.claim) })),
-  );
 }
 
 function noRoom(node: string, { storage, pool, claim }: Demand, shortage: Shortage | undefined): RoomError {

@@ -78,7 +78,7 @@ export async function syncOnce(cluster: Cluster, job: Job, given: SyncOptions = 
   };
   const begun = findBegun(source, target, volumes);
   const unchanged = begun || irreplaceable ? undefined : await confirmUnchanged(pair, job.id);
-  if (!unchanged) await assertWorthTrying(pair, volumes, job.id);
+  if (!unchanged && !given.purpose) await assertWorthTrying(pair, volumes, job.id);
   const version = begun ?? unchanged ?? (await takeFor(pair, job.id));
   if (typeof version === "string") return wait("Proxmox is changing the guest");
   if (!unchanged) {

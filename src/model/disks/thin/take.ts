@@ -107,8 +107,11 @@ export function takeVersion(
 /** A nearly full pool never forbids the sync that would let its old base go. */
 function purposeOf({ lvs }: Store, { id }: GuestSetup, purpose: Purpose) {
   if ("point" in purpose) return "new point";
-  if (purpose.known.length === 0) return "replica";
-  return versionsIn(lvs, id).some((one) => involves(one, purpose.target.name)) ? "next base" : "first base";
+  return purpose.known.length === 0 ? "replica" : basePurpose(lvs, id, purpose.target.name);
+}
+
+export function basePurpose(lvs: Store["lvs"], guest: string, target: string) {
+  return versionsIn(lvs, guest).some((one) => involves(one, target)) ? "next base" : "first base";
 }
 
 /** A frozen guest cannot shut down, and a disk that is being moved or resized may not match the configuration. */

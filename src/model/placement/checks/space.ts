@@ -2,7 +2,7 @@ import { dirname } from "node:path/posix";
 import { lvPath } from "../../../storage/thin/list.ts";
 import { isThin, withoutThin } from "../../../storage/volume-names.ts";
 import { thinFactsOf } from "../../disks/probed.ts";
-import { fillOf } from "../../space/limits.ts";
+import { fillOf, percentOf } from "../../space/limits.ts";
 import { describeSpace, freeUpAdvice, hasQuota } from "../../storages/space.ts";
 import type { Source } from "../assessment.ts";
 import type { Context } from "./context.ts";
@@ -51,6 +51,6 @@ function checkThinPool(context: Context, name: string): void {
       : `on ${node.name}, check: lvs ${pool.vg}; journalctl -k`;
     if (context.isPlanned) context.unknowns.add(why);
     else context.block({ key: "space", why, fix });
-  } else if (percent >= 99) context.unknowns.add(use);
-  else if (percent >= 90) context.remarks.add(use);
+  } else if (percent >= percentOf("exhausted", pool.sizeBytes)) context.unknowns.add(use);
+  else if (percent >= percentOf("sync", pool.sizeBytes)) context.remarks.add(use);
 }

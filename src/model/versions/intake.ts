@@ -1,0 +1,156 @@
+/** Whether what a command brings to a node fits into its pools of either kind, what gives way, and what else the owner can do. */
+
+import { dirname } from "node:path/posix";
+import { UserError } from "../../errors.ts";
+import { counted, size, utcTime } from "../../format.ts";
+import { type PoolSpace, SNAPSHOT_BYTES } from "../../storage/pool.ts";
+import { isThin, poolOf } from "../../storage/volume-names.ts";
+import type { Cluster } from "../cluster.ts";
+import { driver } from "../disks/disks.ts";
+import { asPool } from "../disks/thin/holdings.ts";
+import { findSnapshot } from "../disks/thin/inventory.ts";
+import { readThin, type ThinNode } from "../disks/thin/pools.ts";
+import { assertPlanned, makeRoom, planRoom } from "../disks/thin/room.ts";
+import { formatSavedData, nameOf } from "../records/failovers.ts";
+import { deletionCommand } from "../records/saved-space.ts";
+import type { Decision, Holding, Purpose, Shortage } from "../space/decide.ts";
+import { percentOf } from "../space/limits.ts";
+import { freeUpAdvice, poolTitle, RoomError, type SpaceNeed } from "../storages/space.ts";
+import { readSavedSpace } from "./cost.ts";
+import { readVersions } from "./list.ts";
+
+export interface Intake {
+  readonly node: string;
+  readonly purpose: Extract<Purpose, "command" | "rescue" | "test">;
+  /** What is freed before the rest arrives counts as a negative need. */
+  readonly needs: readonly SpaceNeed[];
+  /** The GUIDs of the snapshots that the command uses. */
+  readonly spared?: readonly string[];
+  /** The guests whose next sync these needs are. */
+  readonly incoming?: readonly string[];
+}
+
+/** A pool into which an intake does not fit as it is. */
+interface Lack {
+  readonly pool: PoolSpace;
+  readonly decision: Exclude<Decision<Holding>, { readonly verdict: "go" }>;
+}
+
+/** It changes nothing. Throws E_COPY_ROOM if a thin pool is beyond the help of deleting. */
+export async function planIntake(cluster: Cluster, intake: Intake): Promise<Lack[]> {
+  const lacks: Lack[] = await driver.planRoom(cluster, onZfs(intake));
+  if (!intake.needs.some(({ dataset }) => isThin(dataset))) return lacks;
+  const node = await cluster.node(intake.node);
+  const plans = await planRoom(node, ...onThin(intake, await readThin(node)));
+  assertPlanned(
+    node.name,
+    plans.filter(({ pool }) => pool.health !== "ok" && pool.health !== "full"),
+  );
+  for (const { storage, pool, decision } of plans)
+    if (decision.verdict !== "go")
+      lacks.push({ pool: { ...asPool(pool), name: storage, guests: [], fullVolumes: [] }, decision });
+  return lacks;
+}
+
+function onZfs({ spared = [], ...intake }: Intake): Parameters<typeof driver.planRoom>[1] {
+  return { ...intake, spare: ({ copies }) => copies.some(({ snapshot }) => spared.includes(snapshot.guid)) };
+}
+
+function onThin({ needs, purpose, spared = [] }: Intake, thin: ThinNode) {
+  const claim = {
+    purpose,
+    spared: spared.flatMap((guid) => findSnapshot(thin, guid) ?? []),
+    // A storage has no aliases before the first sync.
+    poolOf: ({ pools }: ThinNode, name: string) => pools.get(dirname(name)),
+  };
+  return [needs.filter(({ dataset }) => isThin(dataset)), claim, thin] as const;
+}
+
+/** What a refusal says besides the figures. */
+export interface Wording {
+  /** It completes "lacks 2 GB for". */
+  readonly what: string;
+  /** The command's own ways on, each as "ACTION: COMMAND". */
+  readonly ways?: readonly string[];
+  /** The saved data that the command uses, and whose deletion is therefore no way on. */
+  readonly needed?: string | undefined;
+}
+
+/** Returns what the plan has to say about the points that give way. Throws E_COPY_ROOM if that would not be enough. */
+export async function assertIntake(cluster: Cluster, intake: Intake, wording: Wording): Promise<string[]> {
+  const lacks = await planIntake(cluster, intake);
+  await refuseWaiting(cluster, intake.node, lacks, wording);
+  return formatGivingWay(intake.node, lacks);
+}
+
+/** Checks again, and deletes the points that give way. Throws E_COPY_ROOM. */
+export async function makeIntake(cluster: Cluster, intake: Intake, wording: Wording): Promise<void> {
+  const lacks = await planIntake(cluster, intake);
+  await refuseWaiting(cluster, intake.node, lacks, wording);
+  if (lacks.some(({ pool }) => !isThin(pool.name)))
+    await refuseWaiting(cluster, intake.node, await driver.makeRoom(cluster, onZfs(intake)), wording);
+  if (!lacks.some(({ pool }) => isThin(pool.name))) return;
+  const node = await cluster.node(intake.node);
+  await makeRoom(node, ...onThin(intake, await readThin(node)));
+}
+
+async function refuseWaiting(cluster: Cluster, node: string, lacks: readonly Lack[], wording: Wording) {
+  const lack = lacks.find(({ decision }) => decision.verdict === "wait");
+  if (!lack) return;
+  const { pool, decision } = lack;
+  const { of, level, missingBytes }: Shortage = decision.shortage;
+  const lacking = of === "data" ? `lacks ${size(missingBytes)}` : "has too little metadata left";
+  throw new RoomError({ node, pool: pool.name }, `${poolTitle(node, pool)} ${lacking} for ${wording.what}`, {
+    likely: `a full pool stops its guests, so this must stay below ${percentOf(level, pool.totalBytes)} %. Giving up restore points would not be enough`,
+    fix: await waysOn(cluster, node, pool.name, wording, missingBytes || undefined),
+  });
+}
+
+const LISTED_SAVED = 10;
+
+/** One way on each line. Saved data comes first, costliest first, because nothing but the owner ever deletes it. */
+export async function waysOn(
+  cluster: Cluster,
+  node: string,
+  pool: string,
+  { ways = [], needed }: Omit<Wording, "what"> = {},
+  missingBytes?: number,
+): Promise<string> {
+  const saved = await savedWays(cluster, node, pool, needed).catch((error: unknown) => {
+    // The refusal matters more than this list.
+    if (error instanceof UserError && error.code !== "E_INTERRUPTED") return [];
+    throw error;
+  });
+  return [...saved, ...ways, freeUpAdvice(node, poolOf(pool), missingBytes)].join("\nOr ");
+}
+
+/** The sizes include what restore points share with the data, because those give way once it is gone. */
+async function savedWays(cluster: Cluster, node: string, pool: string, needed: string | undefined) {
+  const found = await readVersions(cluster, undefined, { only: node });
+  const records = new Map(found.points.flatMap(({ saved }) => (saved ? [[nameOf(saved), saved]] : [])));
+  return (await readSavedSpace(cluster, found, node, []))
+    .flatMap(({ name, saved }) => (poolOf(name) === poolOf(pool) ? saved : []))
+    .filter(({ record, keptBytes }) => record !== needed && keptBytes > SNAPSHOT_BYTES)
+    .sort((a, b) => b.keptBytes - a.keptBytes)
+    .slice(0, LISTED_SAVED)
+    .flatMap(({ record, point, keptBytes }, index) => {
+      const data = records.get(record);
+      const files = index === 0 ? " (--keep-files DIR archives its changed files first)" : "";
+      return data
+        ? `permanently delete ${size(keptBytes)} of saved data, which is ${formatSavedData(data)}${files}: ${deletionCommand(data, point)}`
+        : [];
+    });
+}
+
+export function formatGivingWay(node: string, lacks: readonly Lack[]): string[] {
+  return lacks.flatMap(({ pool, decision }) => {
+    const start = `!! To make room, ${poolTitle(node, pool)}`;
+    if (decision.verdict === "wait") return `${start} may give up all of its restore points.`;
+    const guests = [...Map.groupBy(decision.first, ({ guest }) => guest)].map(([guest, own]) => {
+      const newest = utcTime(Math.max(...own.map(({ timeMs }) => timeMs)));
+      const isKept = own.some(({ kind }) => kind === "kept");
+      return `${own.length} of guest ${guest} (up to ${newest} UTC${isKept ? ", with the one from before an unusual change" : ""})`;
+    });
+    return `${start} gives up ${counted(decision.first.length, "restore point")}: ${guests.join(", ")}.`;
+  });
+}
