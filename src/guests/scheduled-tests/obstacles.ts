@@ -15,7 +15,8 @@ import { readFailovers } from "../../model/records/failover-file.ts";
 import { isOpen } from "../../model/records/failovers.ts";
 import { PLANNED_ABSENCE_STATE } from "../../model/records/planned-absence.ts";
 import { UPGRADE_RECORD } from "../../model/records/upgrade.ts";
-import { describeSpace, isLow } from "../../model/storages/space.ts";
+import { shortageOf } from "../../model/space/decide.ts";
+import { describeSpace } from "../../model/storages/space.ts";
 import type { GuestSetup } from "../../pve/guests/guest.ts";
 import { listRunning, readMembers } from "../../pve/membership.ts";
 
@@ -77,6 +78,8 @@ async function lackOfSpace(here: Reader, guest: GuestSetup): Promise<string | un
   const spaces = await driver.space(here, volumes).catch(() => undefined);
   if (!spaces) return `the free space on ${here.name} could not be read`;
 
-  const scarce = volumes.flatMap((volume) => spaces.get(dirname(volume)) ?? []).find((space) => isLow(space));
+  const scarce = volumes
+    .flatMap((volume) => spaces.get(dirname(volume)) ?? [])
+    .find((space) => shortageOf(space, { purpose: "test" }));
   return scarce && describeSpace(here.name, scarce);
 }

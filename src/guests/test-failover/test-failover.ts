@@ -52,6 +52,7 @@ import { leftoverSteps } from "../failover/restore-steps.ts";
 import { discardRestore, restoreDisks, stopSpare, withRestoredDisks } from "../from-backup/restore.ts";
 import { formatExpectedTime, type Restore } from "../from-backup/restore-plan.ts";
 import { type BootSign, bootSignOf } from "./boot-sign.ts";
+import { withRoom } from "./room.ts";
 import { readTestSurvey } from "./supposed.ts";
 
 /** `words` is the sign of life that the clone gave, or the reason why it failed. */
@@ -101,13 +102,15 @@ export async function testFailovers(
   const chosen = own.filter((guest) => isChosen(options, guest) && !routers.includes(guest));
   const others = [...config.members.keys()].filter((name) => !lost.includes(name));
   const remaining = (await Promise.all(others.map((name) => cluster.node(name).catch(() => [])))).flat();
-  const { placed, left, testable } = await planTests(cluster, lost, remaining, chosen, options);
+  const { placed, left, testable: clonable } = await planTests(cluster, lost, remaining, chosen, options);
+  const { fitting: testable, notes } = await withRoom(cluster, clonable);
   phase[left.length > 0 ? "warn" : "ok"](`${testable.length} to test`);
   ui.progress.note(
     ...formatCandidates({ placed: testable, left, byHa: [], routers, unchosen: skippedGuests(options, own) }),
     ...placed
-      .filter((one) => !testable.includes(one))
+      .filter((one) => !clonable.includes(one))
       .map(({ guest }) => `${guest.title} is not tested: only disks on ZFS or LVM-thin can be cloned`),
+    ...notes,
   );
   const guests = left.map(
     ({ guest, why }): GuestResult => ({
