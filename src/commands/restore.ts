@@ -41,6 +41,7 @@ const restoreFlags = {
   ],
   acceptRisks: riskFlag({
     "missing-data": "restore although the point lacks one of the guest's disks",
+    "discard-present": "delete the present state instead of saving it, so that the point fits",
     "whole-disk": "let --delete destroy whole disks, such as those of a deleted guest",
   }),
   ...changeFlags,
@@ -57,8 +58,8 @@ of a deleted guest. POINT is its name in the list, or a time in this node's time
 zone, such as yesterday, 14:05, monday 2pm, 3 hours ago or 2026-12-28 03:00. A
 time means the newest point that is not later, and a day means its end.
 
-A restore deletes nothing. The present state and the later points are saved, so
-a second restore reverses it. If it is interrupted, run it again.
+The present state and the later points are saved, so a second restore reverses
+the first. If a restore is interrupted, run it again.
 
 Without arguments, it lists the guests that have restore points.
 More: tailmox help restore
@@ -105,6 +106,10 @@ function assertUsage(flags: RestoreFlags, args: readonly string[]): void {
     [flags.delete && args.length < 2, "name the restore point to delete"],
     [flags.acceptRisks.includes("whole-disk") && !flags.delete, "--accept-risk whole-disk needs --delete"],
     [flags.keepFiles !== undefined && !flags.delete, "--keep-files needs --delete"],
+    [
+      flags.acceptRisks.includes("discard-present") && (modes.length > 0 || args.length < 2),
+      "--accept-risk discard-present is only for taking a guest back to a point",
+    ],
   ] as const;
   const broken = rules.find(([isBroken]) => isBroken);
   if (!broken) return;

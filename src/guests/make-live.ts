@@ -5,12 +5,20 @@
  *   planned    The guest still runs. Saved data is brought to its node. Another request may replace this one.
  *   switching  It is off and locked, and its jobs are paused, so that nothing starts or replicates disks from two histories.
  *   switched   It is started again, and its replicas are brought up to date.
+ *
+ * A restore that discards the present state deletes it during "switching", and only then fetches the point.
  */
 
 import { obstacleOf, reasonOf, UserError } from "../errors.ts";
 import { waitFor } from "../host/run.ts";
 import type { StepResult } from "../host/step.ts";
-import { beginExchange, beginSwitch, endExchange, endSwitch } from "../model/activity/pauses.ts";
+import {
+  beginExchange,
+  beginSwitch,
+  endExchange,
+  endSwitch,
+  markDiscarded,
+} from "../model/activity/pauses.ts";
 import type { Cluster } from "../model/cluster.ts";
 import { driver } from "../model/disks/disks.ts";
 import { changeSettings } from "../model/records/adjustments.ts";
@@ -21,8 +29,10 @@ import type { DataSwitch, DiskSwitch, RestoreSwitch } from "../model/records/swi
 import { switchFailure, undoCommand } from "../model/records/switches.ts";
 import { recordDecisions } from "../model/splits/decisions.ts";
 import { keepCopy } from "../model/splits/periods.ts";
+import { RoomError } from "../model/storages/space.ts";
 import { createCloudInitDrives, readReplicas } from "../model/versions/outdated.ts";
 import { listOwnVolumes, switchVersion } from "../model/versions/switch.ts";
+import { assertSwitchFits, makeRoomForSwitch, withWaysOn } from "../model/versions/switch-room.ts";
 import { startupOf } from "../pve/guests/config.ts";
 import { type GuestSetup, readSetup } from "../pve/guests/guest.ts";
 import type { PveNode } from "../pve/nodes.ts";
@@ -37,7 +47,11 @@ export async function switchDisks(
 ): Promise<void> {
   const node = await cluster.node(change.node);
   const read = async () => readSetup(await cluster.config(), change.guest);
-  await gather(cluster, change, onProgress);
+  if (!change.discard) await gather(cluster, change, onProgress);
+  else if (change.stage === "planned") {
+    await assertSwitchFits(cluster, change);
+    await beginSwitch(cluster, change);
+  }
   await pauseGuest(cluster, change);
   await assertStillPossible(cluster, await read(), change);
   const guest = await read();
@@ -45,8 +59,36 @@ export async function switchDisks(
     onProgress("shutting it down");
     await cluster.guests.shutdown(node, guest, { timeoutS: startupOf(guest).downS, force: true });
   }
+  const switching = { ...change, stage: "switching" } as const;
+  const next = change.discard ? await discardPresent(cluster, switching, onProgress) : switching;
   onProgress("exchanging its disks");
-  await makeLive(cluster, { ...change, stage: "switching" });
+  await makeLive(cluster, next);
+}
+
+/** The point arrives only now, because it does not fit beside the present state. Returns the record as it is afterwards. */
+async function discardPresent(
+  cluster: Cluster,
+  change: RestoreSwitch,
+  onProgress: (message: string) => void,
+): Promise<RestoreSwitch> {
+  const node = await cluster.node(change.node);
+  const done = { ...change, discard: "done" } as const;
+  if (change.discard === "pending") {
+    await lockStopped(cluster, node, await readSetup(await cluster.config(), change.guest), change);
+    // The record and the lock have to survive a power failure, because the deletion will.
+    await syncNode(node);
+    onProgress("deleting its present state");
+    await driver.discard(cluster, change);
+    await markDiscarded(cluster, change);
+    await syncNode(node);
+  }
+  const volumes = await listOwnVolumes(cluster, change);
+  // After an interrupted exchange, a volume that is back has the point's data.
+  const disks = change.disks.filter(
+    ({ volume, origin }) => origin === undefined && volumes.get(volume)?.needsPromotion !== false,
+  );
+  if (disks.length > 0) await send(cluster, { ...done, disks }, onProgress);
+  return done;
 }
 
 /** The stage "planned". Without `limitMbit`, the lowest rate of the guest's jobs applies. */
@@ -57,9 +99,24 @@ export async function gather(
   limitMbit?: number,
 ): Promise<void> {
   if (change.stage !== "planned") return;
+  await makeRoomForSwitch(cluster, change);
   await beginSwitch(cluster, change);
+  await send(cluster, change, onProgress, limitMbit).catch(async (error: unknown) => {
+    // The guest is untouched, so nothing waits to be finished.
+    if (error instanceof RoomError && change.kind === "restore") await endSwitch(cluster, change.guest);
+    throw error;
+  });
+}
+
+async function send(
+  cluster: Cluster,
+  change: DataSwitch,
+  onProgress: (message: string) => void,
+  limitMbit?: number,
+) {
   const limits = (await cluster.replication.jobs(change.guest)).flatMap((job) => job.limitMbit ?? []);
-  await driver.gather(cluster, change, limitMbit ?? limits.sort((a, b) => a - b)[0], onProgress);
+  const rate = limitMbit ?? limits.sort((a, b) => a - b)[0];
+  await withWaysOn(cluster, change, () => driver.gather(cluster, change, rate, onProgress));
 }
 
 /** A replication run or a pruning may have deleted the point while the plan was waiting for confirmation. */
@@ -69,7 +126,9 @@ async function assertStillPossible(
   change: RestoreSwitch,
 ): Promise<void> {
   const volumes = await listOwnVolumes(cluster, change);
-  const snapshots = [...volumes.values()].flatMap((one) => one.snapshots);
+  const members = [...(await cluster.config()).members.keys()];
+  const others = change.discard ? (await driver.list(cluster, members, [change.guest])).nodes.values() : [];
+  const snapshots = [volumes, ...others].flatMap((one) => [...one.values()]).flatMap((one) => one.snapshots);
   const isGone = ({ from, saved }: DiskSwitch) =>
     from !== undefined && !volumes.has(saved) && !snapshots.some(({ guid }) => guid === from);
   const hasBegun = guest.settings.get("lock") === "rollback";
@@ -86,6 +145,14 @@ async function assertStillPossible(
 export async function makeLive(cluster: Cluster, change: DataSwitch): Promise<void> {
   const node = await cluster.node(change.node);
   const guest = await readSetup(await cluster.config(), change.guest);
+  await lockStopped(cluster, node, guest, change);
+  await switchVersion(cluster, node, guest, change);
+  await setLock(node, guest, undefined);
+  await endExchange(cluster, change, "switched");
+  await syncNode(node);
+}
+
+async function lockStopped(cluster: Cluster, node: PveNode, guest: GuestSetup, change: DataSwitch) {
   await recordDecisions(cluster, [change]);
   const lock = guest.settings.get("lock");
   if (lock !== undefined && (change.stage === "planned" || lock !== "rollback"))
@@ -96,10 +163,6 @@ export async function makeLive(cluster: Cluster, change: DataSwitch): Promise<vo
     await setLock(node, guest, undefined);
     throw switchFailure(change, "it was started again");
   }
-  await switchVersion(cluster, node, guest, change);
-  await setLock(node, guest, undefined);
-  await endExchange(cluster, change, "switched");
-  await syncNode(node);
 }
 
 /** Records that the switch has begun, and waits until no replication run can change the guest's snapshots. */

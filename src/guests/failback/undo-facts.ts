@@ -16,6 +16,7 @@ import { savedVersion } from "../../model/versions/choose.ts";
 import { findCorrections } from "../../model/versions/outdated.ts";
 import { assertSwitchable, draftSwitch } from "../../model/versions/plan-switch.ts";
 import { keepsSnapshots } from "../../model/versions/switch.ts";
+import { assertSwitchFits } from "../../model/versions/switch-room.ts";
 import type { DiskVersion, Versions } from "../../model/versions/version.ts";
 import { volumeRole } from "../../pve/guests/config.ts";
 import type { GuestSetup } from "../../pve/guests/guest.ts";
@@ -71,6 +72,7 @@ export async function findUndo(
   const unswitched = checkOtherDisks(found, returning, change, departure);
   await assertSwitchable(found, change, guest, guest);
   const remarks = [
+    ...(await assertSwitchFits(cluster, change)).remarks,
     `!! ${guest.title} goes back to the data that it had on ${target} at about ${utcTime(source.endedMs ?? source.takenMs)} UTC. ` +
       `What it has written since its failover at ${utcTime(source.takenMs)} UTC leaves the guest, and is saved on ${target}.`,
     ...unswitched,

@@ -10,11 +10,11 @@ import { refusal } from "../../model/disks/driver.ts";
 import { isMemory } from "../../model/disks/names.ts";
 import { ADDS_ID_RANGES, allowIdMap } from "../../model/replicas/id-maps.ts";
 import { NO_REPLICA_TAG } from "../../model/replicas/remembered.ts";
-import { assertCapacity } from "../../model/storages/space.ts";
 import { describePoint } from "../../model/versions/choose.ts";
 import { cloneVersion, cloneVolumes, MOUNT_WARNING, mountStep } from "../../model/versions/clone.ts";
 import { cloneConfig } from "../../model/versions/clone-config.ts";
 import { settingsAt, withLock } from "../../model/versions/config-at.ts";
+import { assertIntake, makeIntake } from "../../model/versions/intake.ts";
 import { nodesWith } from "../../model/versions/list.ts";
 import { lackingDisks } from "../../model/versions/plan-switch.ts";
 import { outsidePoints } from "../../model/versions/untouched.ts";
@@ -88,13 +88,18 @@ export async function planBeside(
   const needs = point.disks
     .filter(isHere)
     .map(({ volume = "" }) => ({ dataset: volume, bytes: SNAPSHOT_BYTES }));
-  assertCapacity(node, found.nodes.get(node) ?? new Map(), needs);
+  const spared = point.disks.flatMap(({ copies }) => copies.flatMap(({ snapshot }) => snapshot?.guid ?? []));
+  const intake = { node, purpose: "command", needs, spared } as const;
+  const ways = [`copy files from the point: tailmox restore ${point.guest} ${point.name} --mount`];
+  const wording = { what: "what a second guest writes", ways };
+  const givingWay = await assertIntake(cluster, intake, wording);
   const create: Step = {
     name: "create",
     title: `create guest ${id} on ${node} from ${point.name}`,
-    why: "its disks are clones, so nothing is copied",
+    why: "its disks are clones, so only what it writes takes space",
     usually: "usually 5 s",
     do: async () => {
+      await makeIntake(cluster, intake, wording);
       const host = await cluster.node(node);
       const write = (update: (old: string | undefined) => string | undefined) =>
         editPveFile(host, path, `make guest ${id}`, update, `${tool} destroy ${id}`);
@@ -134,6 +139,7 @@ export async function planBeside(
     steps: [create, start],
     losses: [
       `Guest ${point.guest} is not affected.`,
+      ...givingWay,
       ...(untried.length > 0 ? [`Guest ${id} does not get ${untried.join(", ")}.`] : []),
     ],
     node,

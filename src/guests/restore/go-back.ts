@@ -3,17 +3,21 @@
 import { reasonOf } from "../../errors.ts";
 import { size, timeSpan } from "../../format.ts";
 import type { Step } from "../../host/step.ts";
-import { joinResults } from "../../host/step.ts";
+import { ensureStep, joinResults } from "../../host/step.ts";
 import { returnAfterSwitch } from "../../model/activity/pauses.ts";
 import type { Cluster } from "../../model/cluster.ts";
+import { readFailovers } from "../../model/records/failover-file.ts";
+import { nameOf } from "../../model/records/failovers.ts";
 import type { RestoreSwitch } from "../../model/records/switches.ts";
 import { findShortage } from "../../model/storages/space.ts";
+import { keepsSnapshots } from "../../model/versions/switch.ts";
 import type { Version, Versions } from "../../model/versions/version.ts";
 import { startupOf } from "../../pve/guests/config.ts";
 import type { GuestSetup } from "../../pve/guests/guest.ts";
 import { readSetup } from "../../pve/guests/guest.ts";
 import { jobsOf } from "../../pve/replication/jobs.ts";
 import { finishSwitch, prepareStart, switchDisks } from "../make-live.ts";
+import { planDeletion } from "../unreplicated/saved-data.ts";
 
 export function goBackSteps(cluster: Cluster, guest: GuestSetup, change: RestoreSwitch): Step[] {
   const { node, stage, point, mustStart, jobs } = change;
@@ -26,7 +30,7 @@ export function goBackSteps(cluster: Cluster, guest: GuestSetup, change: Restore
     usually: "usually under 1 min",
     do: async (_, onProgress) => {
       await switchDisks(cluster, change, onProgress);
-      return "the present state is saved";
+      return `the present state is ${change.discard ? "deleted" : "saved"}`;
     },
   };
   const start: Step = {
@@ -56,7 +60,30 @@ export function goBackSteps(cluster: Cluster, guest: GuestSetup, change: Restore
       return results.length > 0 ? joinResults(...results) : "done";
     },
   };
-  return [...(stage === "switched" ? [] : [exchange]), start, replicate];
+  const tidy: Step = {
+    name: "clean up",
+    title: "delete what is left of the present state",
+    usually: "usually 3 s",
+    do: async (here, onProgress) => {
+      const saved = (await readFailovers(here, guest.id)).find((one) => nameOf(one) === nameOf(change));
+      for (const step of saved ? (await planDeletion(cluster, saved)).steps : [])
+        await ensureStep(step, here, onProgress);
+      return "done";
+    },
+  };
+  return [...(stage === "switched" ? [] : [exchange]), start, replicate, ...(change.discard ? [tidy] : [])];
+}
+
+/** What becomes of the state that the guest leaves. */
+export function formatPresentState(change: RestoreSwitch, deletesPoints: boolean): string {
+  const { node, discard } = change;
+  const later = keepsSnapshots(change) ? "scheduled points" : "snapshots and points";
+  if (discard)
+    return `!! The present state and the later ${later} on ${node} are deleted permanently, so this cannot be reversed. The guest is off until all of the point is on ${node}.`;
+  if (deletesPoints) return `The present state is saved, on ${node} only.`;
+  return keepsSnapshots(change)
+    ? `Nothing is deleted. The present state is saved, on ${node} only, and the guest keeps its snapshots and points.`
+    : `Nothing is deleted. The present state and the later points are saved, on ${node} only.`;
 }
 
 /** What may keep the replicas from following. */

@@ -17,14 +17,13 @@ import { readOpenSwitches } from "../../model/records/switches.ts";
 import { choosePoint, describePoint, explainChoice, savedVersion } from "../../model/versions/choose.ts";
 import { readAllVersions, readVersions } from "../../model/versions/list.ts";
 import { planSwitch } from "../../model/versions/plan-switch.ts";
-import { keepsSnapshots } from "../../model/versions/switch.ts";
 import { parseTime } from "../../model/versions/times.ts";
 import type { DiskVersion, Version, Versions } from "../../model/versions/version.ts";
 import { isSet } from "../../pve/guests/config.ts";
 import { type GuestSetup, readSetup } from "../../pve/guests/guest.ts";
 import { planBeside, planMount, planUnmount } from "./beside.ts";
 import { ALL_SCHEDULED, planDelete, planDeleteScheduled } from "./delete.ts";
-import { formatReplicas, goBackSteps } from "./go-back.ts";
+import { formatPresentState, formatReplicas, goBackSteps } from "./go-back.ts";
 import type { FileArchive } from "./keep-files.ts";
 import { isWhole, planUndelete, undeleteSteps } from "./undelete.ts";
 import { findUnpacked, planUnpack } from "./unpack.ts";
@@ -212,15 +211,14 @@ async function goBack(
   }
   const isRunning = await cluster.guests.isRunning(await cluster.node(guest.home), guest);
   await assertAtRest(cluster, guest, isRunning, beside);
-  const planned = await planSwitch(cluster, guest, point, found, isRunning);
+  const discards = options.acceptRisks.includes("discard-present");
+  const planned = await planSwitch(cluster, guest, point, found, isRunning, discards);
   const { change } = planned;
   const plan = {
     title: `Plan: take ${guest.title} back to ${describePoint(point)}`,
     steps: goBackSteps(cluster, guest, change),
     losses: [
-      keepsSnapshots(change)
-        ? `Nothing is deleted. The present state is saved, on ${guest.home} only, and the guest keeps its snapshots and points.`
-        : `Nothing is deleted. The present state and the later points are saved, on ${guest.home} only.`,
+      formatPresentState(change, planned.deletesPoints),
       ...planned.remarks,
       ...formatReplicas(found, point, change),
     ],

@@ -238,6 +238,12 @@ export async function beginExchange(cluster: Cluster, change: DataSwitch): Promi
   await takeFromHa(cluster, [{ id, ha }]);
 }
 
+/** Records that the volumes of a restore no longer have the present state, so that a second run does not delete the point. */
+export async function markDiscarded(cluster: Cluster, { guest, node }: DataSwitch): Promise<void> {
+  const stored = await readSwitch(cluster, guest, node);
+  if (stored?.kind === "restore") await setSwitch(cluster.here, stored, { ...stored, discard: "done" });
+}
+
 /** Resumes replication once all disks are from the same time. With "cancelled", none of them has been touched. */
 export async function endExchange(
   cluster: Cluster,

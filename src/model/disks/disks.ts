@@ -62,6 +62,17 @@ const routed: Driver = {
     for (const [one, own] of Map.groupBy(copies, ({ volume }) => driverOf(volume)))
       await one.delete(cluster, own);
   },
+  async switchNeeds(cluster, change) {
+    const all = await Promise.all(splitSwitch(change).map(([one, own]) => one.switchNeeds(cluster, own)));
+    return {
+      arriving: all.flatMap(({ arriving }) => arriving),
+      isIncomplete: all.some(({ isIncomplete }) => isIncomplete),
+      taken: all.flatMap(({ taken }) => taken),
+    };
+  },
+  async discard(cluster, change) {
+    for (const [one, own] of splitSwitch(change)) await one.discard(cluster, own);
+  },
   async gather(cluster, change, ...rest) {
     for (const [one, own] of splitSwitch(change)) await one.gather(cluster, own, ...rest);
   },

@@ -15,6 +15,7 @@ import type { Cluster } from "../cluster.ts";
 import type { Failover, SavedDisk } from "../records/failovers.ts";
 import type { InitialSync } from "../records/initial-syncs.ts";
 import type { DataSwitch, DiskSwitch } from "../records/switches.ts";
+import type { SpaceNeed } from "../storages/space.ts";
 import type { FootprintItem } from "./footprint.ts";
 import type { Discarded, Removal, RemovalPlan, Replica, ReplicaReader, SyncControl } from "./replicas.ts";
 import type { Difference, SaveOptions, Sides } from "./unreplicated.ts";
@@ -50,6 +51,9 @@ export interface Driver {
   mount(node: PveNode, volume: string, sinceMs?: number): Promise<MountedVolume>;
   /** Unmounts and destroys volumes. Throws E_RESTORE_POINT before the first one if saved data is still in use. */
   delete(cluster: Cluster, volumes: readonly Copy[]): Promise<void>;
+  switchNeeds(cluster: Cluster, change: DataSwitch): Promise<SwitchNeeds>;
+  /** Permanently frees the space of the stopped guest's present state, so that the point fits. */
+  discard(cluster: Cluster, change: DataSwitch): Promise<void>;
   /** Sends saved data to the guest's node, while the guest still runs. src/guests/make-live.ts has the other steps. */
   gather(
     cluster: Cluster,
@@ -121,6 +125,16 @@ export interface Driver {
   setAside(node: PveNode, record: SavedScope, volumes: readonly string[]): Promise<void>;
 }
 
+/** The space that a switch takes on its node. */
+export interface SwitchNeeds {
+  /** What other nodes have to send. */
+  readonly arriving: readonly SpaceNeed[];
+  /** `arriving` is only an upper limit, because a transfer first compares it with similar data. */
+  readonly isIncomplete: boolean;
+  /** What the exchange itself takes. What a discarded state frees is negative. */
+  readonly taken: readonly SpaceNeed[];
+}
+
 /** What some nodes have. The methods decide from that, without asking the storage again. */
 export interface Inventory {
   /** The volumes and pools of each node that has answered, by name. */
@@ -133,7 +147,7 @@ export interface Inventory {
     volume: string,
     copies: readonly Copy[],
   ): DiskSwitch | undefined;
-  /** Throws E_RESTORE_POINT or E_COPY_ROOM unless the switch can succeed, and the replicas can follow it. */
+  /** Throws E_RESTORE_POINT unless the switch can succeed in a pool with room, and the replicas can follow it. */
   assertPossible(change: DataSwitch, wanted: GuestConfig, replicas: readonly string[]): Promise<void>;
 }
 

@@ -51,6 +51,8 @@ const switchJson = z.object({
       unswitched: z.array(dataset),
       /** The guest was deleted, so it has no present state. */
       isDeleted: z.boolean().optional(),
+      /** The owner has chosen not to keep the present state. Once that is "done", the volumes never have it again. */
+      discard: z.enum(["pending", "done"]).optional(),
       mustStart: z.boolean(),
       /** HA ignores the guest meanwhile. This is the state to give back. */
       haState: z.string().regex(/^\w+$/).optional(),
@@ -177,6 +179,10 @@ export function switchFailure(change: DataSwitch, why: string): UserError {
     likely: why,
     fix: undoCommand(change),
   });
+}
+
+export function isDiscarding(change: DataSwitch): boolean {
+  return change.kind === "restore" && change.discard !== undefined;
 }
 
 /** The attached volumes that stay as they are. Their content is saved with the others. */

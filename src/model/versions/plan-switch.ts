@@ -13,6 +13,7 @@ import { readFailovers } from "../records/failover-file.ts";
 import { freeTime, nameOf } from "../records/failovers.ts";
 import type { DataSwitch, RestoreSwitch } from "../records/switches.ts";
 import { settingsAt } from "./config-at.ts";
+import { asDiscarding, assertSwitchFits, besideAdvice } from "./switch-room.ts";
 import { readAdjustedKeys, untouchedKeys } from "./untouched.ts";
 import type { DiskVersion, VersionDisk, Versions } from "./version.ts";
 
@@ -82,7 +83,8 @@ export async function planSwitch(
   point: DiskVersion,
   found: Versions,
   mustStart: boolean,
-): Promise<PlannedSwitch<RestoreSwitch>> {
+  discards = false,
+): Promise<PlannedSwitch<RestoreSwitch> & { readonly deletesPoints: boolean }> {
   assertHasDriver(point);
   const then = settingsAt(point.text, point.section);
   // A disk that a failover has left behind returns with the failback, so its name must stay free.
@@ -102,7 +104,7 @@ export async function planSwitch(
     ({ volume, setting }) => isSwitched(volume) || untouched.includes(setting?.slot ?? ""),
   );
   if (draft.disks.length === 0 || !gaps) throw unusable(guest, point);
-  const change: RestoreSwitch = {
+  const saving: RestoreSwitch = {
     ...draft,
     kind: "restore",
     of: guest.id,
@@ -114,8 +116,11 @@ export async function planSwitch(
     mustStart,
     haState: guest.ha,
   };
+  const change = discards ? asDiscarding(saving) : saving;
   await assertSwitchable(found, change, guest, parseGuestConfig(point.text));
+  const room = await assertSwitchFits(cluster, change);
   const remarks = [
+    ...room.remarks,
     ...(point.saved?.isPartialSync
       ? ["!! This is what an interrupted sync has left, so its disks are from different times."]
       : []),
@@ -149,7 +154,7 @@ export async function planSwitch(
       )
       .map(({ slot, volid }) => `${slot} (${volid}) is not part of the point, and becomes an unused disk.`),
   ];
-  return { change, remarks, missing: gaps.missing };
+  return { change, remarks, missing: gaps.missing, deletesPoints: room.deletesPoints };
 }
 
 /** Proxmox's snapshots of other disks would be forgotten, and those disks would be from another time. */
@@ -171,6 +176,6 @@ function unusable(guest: GuestSetup, { name, on }: DiskVersion): UserError {
     `${guest.home} does not have the system disk of that point, or it shares no snapshot with the guest's`,
     on.length === 0
       ? `choose another point: tailmox restore ${guest.id} --list`
-      : `to see its files on ${on[0]}: tailmox restore ${guest.id} ${name} --mount`,
+      : `to see its files on ${on[0]}: tailmox restore ${guest.id} ${name} --mount\nOr ${besideAdvice(guest.id, name)}`,
   );
 }

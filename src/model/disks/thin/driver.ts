@@ -5,6 +5,7 @@ import { guestOfDisk, parseVolume } from "../../../storage/volume-names.ts";
 import type { Driver } from "../driver.ts";
 import type { ComparableVolume } from "../volume.ts";
 import { cloneVolume, deleteVolumes, mountVolume, renameVolume } from "./clones.ts";
+import { discardPresent, switchNeeds } from "./discard.ts";
 import { exchangeVolumes } from "./exchange.ts";
 import { thinFootprint } from "./footprint.ts";
 import { freedOnThin } from "./freed.ts";
@@ -49,7 +50,9 @@ export const thinDriver: Driver = {
   rename: renameVolume,
   mount: mountVolume,
   delete: deleteVolumes,
+  switchNeeds,
   gather: gatherVolumes,
+  discard: discardPresent,
   exchange: exchangeVolumes,
   // A scheduled point is a version like that of a sync. Nothing depends on it, and it is in the way of nothing.
   async snapshots(node, volumes) {

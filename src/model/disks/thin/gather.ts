@@ -10,11 +10,12 @@ import { isThin, RESTORING_PREFIX, shownName } from "../../../storage/volume-nam
 import type { Cluster } from "../../cluster.ts";
 import { moveSavedDisk, readFailovers } from "../../records/failover-file.ts";
 import { nameOf } from "../../records/failovers.ts";
-import { type DataSwitch, switchFailure } from "../../records/switches.ts";
+import { type DataSwitch, isDiscarding, switchFailure } from "../../records/switches.ts";
 import { assertClosed, partsOf, unmountVolume } from "./clones.ts";
+import { findElsewhere } from "./discard.ts";
 import { findSnapshot } from "./inventory.ts";
 import { PARTIAL_PREFIX } from "./layout.ts";
-import { readThin } from "./pools.ts";
+import { readThin, type ThinNode } from "./pools.ts";
 import { sendVolume } from "./send.ts";
 import { SNAPSHOT_PREFIX, snapshotGuid } from "./volumes.ts";
 
@@ -31,6 +32,7 @@ export async function gatherVolumes(
   const send: Send = async (from, name, nameOnTarget) => {
     const isSent = await sendVolume(from, node, name, nameOnTarget, {
       limitMbit,
+      purpose: "command",
       onProgress: (bytes) => onProgress(`sending its data from ${from.name} to ${node.name}: ${size(bytes)}`),
       mustStop: async () => stopAsked(),
     });
@@ -53,7 +55,8 @@ export async function gatherVolumes(
     if (from === undefined) {
       await unmountVolume(node, thin, saved);
       assertClosed(node, partsOf(thin, saved));
-    } else if (!findSnapshot(thin, from)) await fetchSnapshot(cluster, from, saved, send);
+    } else if (!thin.volumes.has(saved) && !findSnapshot(thin, from))
+      await fetchSnapshot(cluster, from, saved, send);
   }
   // A pool that fills up during the shutdown gives up the version, which would leave the guest locked.
   const made = change.disks.flatMap(({ saved, from }) => {
@@ -65,6 +68,7 @@ export async function gatherVolumes(
     made.map(({ origin }) => origin),
   );
   await snapshotLvs(node, made);
+  if (isDiscarding(change)) await removeFarClones(cluster, change, await readThin(node));
 }
 
 /** Nothing is removed before all of it has arrived. */
@@ -90,10 +94,20 @@ async function moveSaved(cluster: Cluster, change: DataSwitch, from: PveNode, sa
 
 /** The guest's node gives up its snapshot of the replica when its pool fills. The caller notices if no node has it. */
 async function fetchSnapshot(cluster: Cluster, guid: string, clone: string, send: Send): Promise<void> {
+  const found = await findElsewhere(cluster, guid, clone);
+  const [name] = [...(found?.thin.volumes ?? [])].find(([, lv]) => lv === found?.lv) ?? [];
+  if (found && name !== undefined) await send(found.node, name, clone);
+}
+
+/** Removes the clones that have kept a point on another node until it had arrived. */
+async function removeFarClones(cluster: Cluster, change: DataSwitch, own: ThinNode): Promise<void> {
+  const arrived = change.disks.filter(({ saved }) => own.volumes.has(saved));
   for (const node of (await cluster.nodes(await onlineNames(cluster.here))).values()) {
-    const thin = await readThin(node);
-    const found = findSnapshot(thin, guid);
-    const [name] = [...thin.volumes].find(([, lv]) => lv === found) ?? [];
-    if (name !== undefined) return send(node, name, clone);
+    if (node.name === change.node) continue;
+    const { volumes } = await readThin(node);
+    await removeLvs(
+      node,
+      arrived.flatMap(({ saved }) => volumes.get(saved) ?? []),
+    );
   }
 }

@@ -7,7 +7,6 @@ import type { Lv } from "../../../storage/thin/list.ts";
 import { isSaved, RESTORING_PREFIX } from "../../../storage/volume-names.ts";
 import { nameOf } from "../../records/failovers.ts";
 import type { DataSwitch, DiskSwitch } from "../../records/switches.ts";
-import { assertCapacity } from "../../storages/space.ts";
 import type { Copy, DiskSnapshot, Driver, Inventory, ListedVolume } from "../driver.ts";
 import { readNodes } from "../driver.ts";
 import { volumeOf } from "../names.ts";
@@ -30,7 +29,7 @@ export const listThinVolumes: Driver["list"] = async (cluster, names, ids) => {
     nodes,
     unknown,
     replacement: (...args) => replacement(nodes, homes, ...args),
-    assertPossible: async (change) => assertSpace(nodes, change),
+    assertPossible: async () => undefined,
   };
 };
 
@@ -121,13 +120,4 @@ function replacement(
   if (!copy.snapshot) return { ...disk, saved: copy.volume };
   const clone = `${dirname(volume)}/${RESTORING_PREFIX}${nameOf(change)}-${basename(volume)}`;
   return { ...disk, saved: clone, from: copy.snapshot.guid };
-}
-
-/** The usual margin would only refuse an owner whose damaged guest has filled the pool. A transfer watches the pool itself. */
-function assertSpace(nodes: Inventory["nodes"], { node, disks }: DataSwitch): void {
-  const own = nodes.get(node) ?? new Map<string, ListedVolume>();
-  for (const { volume } of disks) {
-    const { used = 0, available = 0 } = own.get(dirname(volume)) ?? {};
-    assertCapacity(node, own, [{ dataset: volume, bytes: 0 }], Math.min(1e9, 0.01 * (used + available)));
-  }
 }

@@ -11,6 +11,7 @@ import { freedOnZfs } from "./freed.ts";
 import { gatherSaved } from "./gather.ts";
 import { readWaiting, renameVolume } from "./in-place.ts";
 import { listVolumesOf, readPools } from "./list.ts";
+import { discardPresent, switchNeeds } from "./plan-exchange.ts";
 import { clearSnapshot, obstructs, zfsPoints } from "./points.ts";
 import { readReplica, renumber, replicaReader } from "./replicas.ts";
 import { makeRoom, planRoom } from "./room.ts";
@@ -36,7 +37,9 @@ export const zfsDriver: Driver = {
   rename: renameDataset,
   mount: mountDataset,
   delete: deleteDatasets,
+  switchNeeds,
   gather: gatherSaved,
+  discard: discardPresent,
   exchange: exchangeDisks,
   ...zfsPoints,
   readReplica,

@@ -1,24 +1,26 @@
-/** Decides whether ZFS can make a version live, and whether Proxmox can replicate it afterwards. It changes nothing. */
+/** Decides whether ZFS can make a version live, and whether Proxmox can replicate it afterwards. Only `discardPresent` changes anything. */
 
 import { basename, dirname } from "node:path/posix";
 import type { GuestConfig } from "../../../pve/guests/config.ts";
 import { snapshotNames } from "../../../pve/guests/config.ts";
 import { readConfigFiles } from "../../../pve/guests/guest.ts";
+import { otherPoolsOf } from "../../../pve/guests/storage.ts";
 import { SNAPSHOT_BYTES } from "../../../storage/pool.ts";
 import { isSaved, RESTORING_PREFIX } from "../../../storage/volume-names.ts";
+import { writtenSince } from "../../../storage/zfs/compare.ts";
 import type { Dataset, Datasets } from "../../../storage/zfs/datasets.ts";
 import { canBeBase } from "../../../storage/zfs/names.ts";
 import type { Cluster } from "../../cluster.ts";
 import { readFailovers } from "../../records/failover-file.ts";
 import type { SavedDisk } from "../../records/failovers.ts";
 import { nameOf } from "../../records/failovers.ts";
-import type { DataSwitch, DiskSwitch } from "../../records/switches.ts";
-import { assertCapacity } from "../../storages/space.ts";
-import type { Copy } from "../driver.ts";
+import { type DataSwitch, type DiskSwitch, isDiscarding, switchFailure } from "../../records/switches.ts";
+import type { SpaceNeed } from "../../storages/space.ts";
+import type { Copy, SwitchNeeds } from "../driver.ts";
 import { refusal } from "../driver.ts";
 import { removalOf } from "../names.ts";
 import { clonesFor } from "./gather.ts";
-import { clonesOf, forkOf } from "./lineage.ts";
+import { clonesOf, forkOf, readTree } from "./lineage.ts";
 
 /** The datasets of each node that has answered. */
 type Trees = ReadonlyMap<string, Datasets>;
@@ -72,7 +74,7 @@ export async function assertPossible(
     }
   }
   for (const target of replicas) assertHasBase(change, wanted, target, trees);
-  assertSpace(change, clones, tree);
+  if (isDiscarding(change)) assertDiscardable(change, clones, tree);
 }
 
 /** The snapshots that both histories have, and those that leave the guest. */
@@ -156,20 +158,44 @@ function assertHasBase(change: DataSwitch, wanted: GuestConfig, target: string, 
   );
 }
 
-/** Nothing is copied, so the usual margin would only refuse an owner whose damaged guest has filled the pool. */
-function assertSpace(change: DataSwitch, clones: readonly SavedDisk[], tree: Datasets): void {
-  const arriving = clones.filter(({ dataset }) => !tree.has(dataset));
-  // A thick volume reserves its whole size again, while what it wrote since its last snapshot stays.
-  const own = change.disks.map(({ volume, isThick }) => ({
-    dataset: volume,
-    bytes: SNAPSHOT_BYTES + (isThick ? (tree.get(volume)?.written ?? 0) : 0),
-  }));
-  // A transfer insists on that margin.
-  assertCapacity(
-    change.node,
-    tree,
-    arriving.filter(({ bytes }) => bytes > SNAPSHOT_BYTES),
+/** A rollback destroys the later snapshots, which it cannot do to the origin of a clone. */
+function assertDiscardable(change: DataSwitch, saved: readonly SavedDisk[], tree: Datasets): void {
+  const local = change.disks
+    .flatMap(({ volume, origin }) => clonesOf(tree, volume, splitAt(tree.get(volume), origin).later))
+    .map(({ name }) => ({ node: change.node, dataset: name }));
+  const [clone] = [...saved, ...local];
+  if (!clone) return;
+  throw refusal(
+    `${clone.dataset} on ${clone.node} depends on the present state, which therefore cannot be discarded`,
+    `delete that first. To see how, on ${clone.node}: tailmox doctor --space`,
   );
-  const { used = 0, available = 0 } = tree.get(dirname(own[0]?.dataset ?? "")) ?? {};
-  assertCapacity(change.node, tree, [...arriving, ...own], Math.min(1e9, 0.01 * (used + available)));
+}
+
+/** Only saved data that is on another node is copied. */
+export async function switchNeeds(cluster: Cluster, change: DataSwitch): Promise<SwitchNeeds> {
+  const node = await cluster.node(change.node);
+  const tree = await readTree(node, otherPoolsOf(await cluster.config(), []), [change.guest]);
+  const clones = clonesFor(change, await readFailovers(cluster.here, change.guest), tree);
+  const taken: SpaceNeed[] = [];
+  for (const { volume, origin, isThick } of change.disks) {
+    const live = tree.get(volume);
+    const point = splitAt(live, origin).shared.at(-1);
+    // A thick volume reserves its whole size again, while what it wrote since its last snapshot stays.
+    const bytes =
+      live && isDiscarding(change) ? -writtenSince(live, point) : isThick ? (live?.written ?? 0) : 0;
+    taken.push({ dataset: volume, bytes: SNAPSHOT_BYTES + bytes });
+  }
+  return { arriving: clones.filter(({ dataset }) => !tree.has(dataset)), taken, isIncomplete: false };
+}
+
+/** The guest is off and locked. Unlike the clone of an exchange, a rollback needs no free space. */
+export async function discardPresent(cluster: Cluster, change: DataSwitch): Promise<void> {
+  const { zfs } = await cluster.node(change.node);
+  for (const { volume, origin } of change.disks) {
+    const { shared, later } = splitAt((await zfs.datasets([volume])).get(volume), origin);
+    const point = shared.at(-1);
+    if (!point) throw switchFailure(change, `the point is missing in ${volume}`);
+    await zfs.releaseHeld(volume, later);
+    await zfs.rollback(`${volume}@${point.name}`, { destroyNewer: true });
+  }
 }
