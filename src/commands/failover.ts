@@ -117,6 +117,9 @@ The guests start without the changes made since their last sync. When NODE
 returns, tailmox saves those unreplicated changes before replication can
 overwrite them. To fail back, use tailmox failback.
 
+If NODE is online but its pool has failed, name the guests. tailmox powers them
+off there, and starts them from their replicas.
+
 A guest without a replica is restored from its newest backup. A router that
 starts without quorum is left out unless you name it.
 
@@ -261,12 +264,14 @@ async function act(
 }
 
 function closing(
-  { outcome, node, nodes, alone, guests }: FailoverResult,
+  { outcome, node, nodes, alone, guests, diskless }: FailoverResult,
   overview: FailoverOverview,
 ): string[] {
   if (outcome === "nothing to do") return ["No guest was failed over."];
   return [
-    `When ${nodes ? "site " : ""}${node} returns, tailmox saves the guests' unreplicated changes. ` +
+    (diskless
+      ? "Repair or replace the pool, as tailmox help failures describes. Replication to it then resumes by itself. "
+      : `When ${nodes ? "site " : ""}${node} returns, tailmox saves the guests' unreplicated changes. `) +
       "Until then, do not enable or delete their replication jobs.",
     ...(alone ? ["If this node reboots, it loses quorum. In that case, run this command again."] : []),
     "To see the state of the failover: tailmox failover",

@@ -21,6 +21,7 @@ import { disklessFindings } from "./diskless-guests.ts";
 import type { Finding } from "./finding.ts";
 import { assessProtection } from "./guest-protection.ts";
 import { checkedAdvice, shadowedDiskFindings } from "./left-disks.ts";
+import { lostDiskFindings } from "./lost-disks.ts";
 import { readUnattachedDisks } from "./unattached-disks.ts";
 
 /** Asks the nodes once more, for at most `withinMs`, unless there are no replication jobs. */
@@ -54,6 +55,7 @@ export async function readGuestFindings(
     ...(await Promise.all(findings)),
     // A guest that runs on another node has a finding of its own, whose advice comes first.
     ...disklessFindings(configs, nodes).filter(({ guest }) => !running.some(({ id }) => id === guest)),
+    ...lostDiskFindings(facts, { ...configs, nodes }),
     ...(await readUnattachedDisks(cluster, configs, nodes)),
     ...(late.length > 0 ? [unchecked(late)] : []),
   ];

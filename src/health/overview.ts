@@ -16,6 +16,7 @@ import { networkFindings } from "./checks/network.ts";
 import { findingOf, readStateFindings } from "./checks/state.ts";
 import { CHECKS, diagnose } from "./diagnose.ts";
 import { type Finding, type FindingReport, reportOf } from "./finding.ts";
+import { lostDiskFindings } from "./lost-disks.ts";
 import { askView } from "./monitor/peers.ts";
 import type { ClusterView } from "./monitor/view.ts";
 import { lateNodes } from "./report.ts";
@@ -143,7 +144,10 @@ async function inspectStatus(cluster: Cluster, offlineMs: number): Promise<Statu
   ]);
   const { situation, guests, findings } = assessSituation(
     facts,
-    diagnose(facts, [...CHECKS, () => [...local, ...network]]),
+    diagnose(facts, [
+      ...CHECKS,
+      () => [...local, ...network, ...(known ? lostDiskFindings(facts, known) : [])],
+    ]),
     known && (await withBackups(inspection, known)),
     clock.now(),
   );

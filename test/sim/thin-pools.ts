@@ -122,6 +122,7 @@ export function createLv(node: SimNode, path: string, options: LvOptions = {}): 
     snapshots: [],
     lv: { ...newState(node, path), ...state },
   };
+  assertWorks(node, volume.lv.pool);
   if (isFull(node, volume.lv.pool))
     throw new Exit(
       `  Cannot create new thin volume, free space in thin pool ${volume.lv.pool} reached threshold.`,
@@ -150,9 +151,14 @@ export function assertClosed(node: SimNode, path: string): void {
   if (isOpen(node, lvOn(node, path))) throw new Exit(`  Logical volume ${path} in use.`, 5);
 }
 
+function assertWorks(node: SimNode, pool: string): void {
+  if (node.thinPools.get(pool)?.fault) throw new Exit(`  Failed to update pool ${pool}.`, 5);
+}
+
 export function removeLv(node: SimNode, path: string): void {
   assertClosed(node, path);
   const { pool } = lvOn(node, path).lv;
+  assertWorks(node, pool);
   if (node.thinPools.has(pool)) node.notePeak(pool, usageOf(node, pool).data);
   node.volumes.delete(path);
 }

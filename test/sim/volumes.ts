@@ -92,4 +92,6 @@ export interface ThinPool {
   sentBytes: number;
   /** Whether a snapshot of its metadata is reserved. */
   isReserved: boolean;
+  /** Its volumes are still listed, but none can be created or removed. */
+  fault?: "failed" | "inactive" | undefined;
 }

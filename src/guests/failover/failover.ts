@@ -53,6 +53,7 @@ import { readDatabase } from "../../pve/database.ts";
 import { type GuestSetup, readSetup } from "../../pve/guests/guest.ts";
 import { closingSteps } from "./cards.ts";
 import { holdService, SERVICE } from "./handover.ts";
+import { lostNotes, mustBeNamed, readLostDisks } from "./lost-disks.ts";
 import { type Candidates, findGuests, formatCandidates, type Selection, unfinishedOf } from "./plan/find.ts";
 import {
   assertElsewhere,
@@ -98,6 +99,8 @@ export interface FailoverResult {
   }[];
   /** The addresses that the guests keep, but whose route was not confirmed. */
   readonly unrouted: readonly string[];
+  /** Only if a node is online, but has lost the disks of guests that were named: their VMIDs. */
+  readonly diskless?: readonly string[];
   readonly byHa: readonly string[];
   /** The routers that were left out because they were not named. */
   readonly skippedRouters: readonly string[];
@@ -123,7 +126,9 @@ async function failOverOnce(cluster: Cluster, options: FailoverOptions, ui: Ui):
     nodes,
   );
   const down = nodes.filter((name) => !partition.names.includes(name));
-  const outage = { nodes, down };
+  const lost = await readLostDisks(cluster, { nodes, down });
+  const diskless = lost.map(({ guest }) => guest.id).filter((id) => options.guests.includes(id));
+  const outage = { nodes, down, diskless };
 
   const phase = ui.progress.phase("Guests", "checking their replicas");
   const candidates = await findGuests(cluster, remaining, options, outage);
@@ -131,7 +136,10 @@ async function failOverOnce(cluster: Cluster, options: FailoverOptions, ui: Ui):
   const leftovers = await leftoverSteps(cluster, remaining, nodes, placed);
   const restores = await restoreSteps(cluster, remaining, outage, candidates);
   const hasWork = [placed, byHa, earlier, leftovers, restores].some(({ length }) => length > 0);
-  if (down.length === 0 && !hasWork) throw hasNotFailed(named, here.name);
+  const isResumed =
+    [placed, byHa, leftovers, restores].some(({ length }) => length > 0) || earlier.some(dueStart);
+  if (down.length + diskless.length === 0 && lost.length > 0 && !isResumed) throw mustBeNamed(lost);
+  if (down.length + diskless.length === 0 && !hasWork) throw hasNotFailed(named, here.name);
   phase[left.length > 0 ? "warn" : "ok"](`${placed.length} to fail over`);
   ui.progress.note(
     ...formatCandidates(candidates),
@@ -155,6 +163,7 @@ async function failOverOnce(cluster: Cluster, options: FailoverOptions, ui: Ui):
       }),
     ),
     unrouted,
+    ...(diskless.length > 0 && { diskless }),
     byHa: byHa.map(({ guest }) => guest.id),
     skippedRouters: (candidates.routers ?? []).map(({ id }) => id),
     left: left.map(({ guest, why, waitsFor }) => ({ guest: guest.id, why, ...(waitsFor && { waitsFor }) })),
@@ -163,7 +172,7 @@ async function failOverOnce(cluster: Cluster, options: FailoverOptions, ui: Ui):
   await assertUnmasked(here, [SERVICE.unit]);
 
   const shared = await sharedGuests(cluster, outage, candidates);
-  if (placed.length + shared.length > 0 || !partition.quorate)
+  if ((down.length > 0 && placed.length + shared.length > 0) || !partition.quorate)
     await assertNodeIsOff(here, inspection, partition, outage, shared, options, ui);
   const stepsFor = async (chosen: Candidates) => {
     const steps = [
@@ -180,19 +189,21 @@ async function failOverOnce(cluster: Cluster, options: FailoverOptions, ui: Ui):
   const failedNodes = formatNames({ names: down });
   const facts = await readClusterFacts(here);
   const moving = placed.map(({ guest }) => guest);
+  const stopped = lost.filter(({ guest }) => moving.some(({ id }) => id === guest.id));
   const losses =
-    placed.length === 0
+    placed.length === stopped.length
       ? []
       : [
           `The guests start without the changes made since ${options.from ? "that point" : `their last ${restores.length > 0 ? "sync or backup" : "sync"}`}. ` +
             `Those changes stay on ${failedNodes}, and tailmox saves them when ${down.length > 1 ? "each node" : "it"} returns.`,
           `!! If ${down.join(" or ")} is unreachable but still running, these guests run on two nodes at once until it reconnects. ` +
             `tailmox then stops them on ${failedNodes}.`,
-          ...(placed.some(({ cards }) => cards.some(({ kind }) => kind === "disabled")) ? [NOT_ENABLED] : []),
           ...silentQdeviceWarnings(partition),
           ...secondStartWarnings(inspection, partition, facts, moving),
           ...neededGuestWarnings(facts, moving),
         ];
+  losses.push(...lostNotes(stopped));
+  if (placed.some(({ cards }) => cards.some(({ kind }) => kind === "disabled"))) losses.push(NOT_ENABLED);
   const moved = [
     ...byHa.map(({ guest }) => guest.id),
     ...earlier.flatMap((one) => (dueStart(one)?.fromPoint ? [] : one.guest)),

@@ -36,6 +36,7 @@ import { syncNode } from "../../pve/publish-address.ts";
 import { changesOf } from "../network/rewire.ts";
 import { prepareNetwork } from "./cards.ts";
 import { holdService, releaseService, SERVICE } from "./handover.ts";
+import { stopOnOldNode } from "./lost-disks.ts";
 import { type Confirmations, confirmationsOf } from "./plan/confirmed.ts";
 import type { Candidates } from "./plan/find.ts";
 import { type Outage, withVerb } from "./plan/outage.ts";
@@ -53,7 +54,7 @@ import { type Failures, startSteps } from "./start.ts";
 export async function failoverSteps(
   cluster: Cluster,
   remaining: readonly Host[],
-  { nodes, down }: Outage,
+  { nodes, down, diskless = [] }: Outage,
   candidates: Candidates,
   allowances?: Allowances,
 ): Promise<Step[]> {
@@ -95,7 +96,7 @@ export async function failoverSteps(
       : []),
     ...(promoted.length > 0 ? [promoteReplicas(cluster, promoted, failures)] : []),
     ...prepareNetwork(cluster, placed),
-    ...(placed.length > 0 ? [reassignGuests(cluster, { ...candidates, placed }, failures)] : []),
+    ...(placed.length > 0 ? [reassignGuests(cluster, { ...candidates, placed }, diskless, failures)] : []),
     ...(toStart.length + byHa.length > 0
       ? [endImports(cluster, remaining, nodes, [...toStart, ...byHa.map(({ guest }) => guest.id)])]
       : []),
@@ -265,20 +266,28 @@ function backupFields(
   return { backup, oldDisks: [...new Set(disks)], ...poolsToSearch(config, planned.guest.id, []) };
 }
 
-function reassignGuests(cluster: Cluster, { placed: all, owners }: Candidates, failures: Failures): Step {
+function reassignGuests(
+  cluster: Cluster,
+  { placed: all, owners }: Candidates,
+  diskless: readonly string[],
+  failures: Failures,
+): Step {
   const byTarget = [...Map.groupBy(all, (one) => one.node)];
   return {
     name: "reassign",
     title: `reassign ${byTarget.map(([name, own]) => `${formatGuests(own.map(({ guest }) => guest.id))} to ${name}`).join("; ")}`,
     usually: "usually 2 s",
     do: async (here) => {
-      const placed = all.filter(({ guest }) => !failures.has(guest.id));
-      const ofHa = placed.filter(({ guest }) => guest.ha !== undefined).map(({ guest }) => guest.id);
-      await takeFromHa(
-        cluster,
-        placed.map(({ guest }) => guest),
-      );
+      const guests = all.flatMap(({ guest }) => (failures.has(guest.id) ? [] : guest));
+      const ofHa = guests.filter(({ ha }) => ha !== undefined).map(({ id }) => id);
+      await takeFromHa(cluster, guests);
       await assertUnmoved(here, ofHa, owners);
+      await stopOnOldNode(
+        cluster,
+        guests.filter(({ id }) => diskless.includes(id)),
+        failures,
+      );
+      const placed = all.filter(({ guest }) => !failures.has(guest.id));
       await recordAdjustments(
         here,
         placed.map(({ guest, changes }) => ({ guest, owner: owners.get(guest.id), adjustments: changes })),
@@ -296,7 +305,7 @@ function reassignGuests(cluster: Cluster, { placed: all, owners }: Candidates, f
       for (const { guest, node: name, changes, move } of placed) {
         const [owner = guest.home, target] = [owners.get(guest.id), targets.get(name)];
         if (!target || owner === name) continue;
-        if (await cluster.isOnline(guest.home)) {
+        if (!diskless.includes(guest.id) && (await cluster.isOnline(guest.home))) {
           throw new UserError(
             "E_NODE_ALIVE",
             `${guest.home} is back online, and keeps the guests that have not been reassigned yet`,

@@ -1,4 +1,5 @@
 import type { Cluster } from "../../model/cluster.ts";
+import { describeLost, findLostDisks, lostAdvice } from "../../model/disks/lost.ts";
 import { readClusterFacts } from "../../model/guests/cluster-facts.ts";
 import { isCurrent, leftOutOn, withChangedSettings } from "../../model/guests/left-out.ts";
 import { type CardReach, formatCards } from "../../model/guests/reach.ts";
@@ -26,6 +27,8 @@ export interface Destination {
   readonly network: NetworkTable | undefined;
   /** Returns undefined if the guest has not failed over from this node. */
   failbackOf(guest: GuestSetup): Promise<Failback | undefined>;
+  /** Throws E_MOVE if the guest's own node has lost its disks. */
+  assertHasDisks(guest: GuestSetup): Promise<void>;
   /** Returns what the plan has to say about the guest. Throws E_MOVE if it cannot migrate there, or would not start. */
   check(
     guest: GuestSetup,
@@ -99,6 +102,13 @@ export async function readDestination(
       });
       const exchange = switchData?.get(guest.id);
       return exchange ? { changes: [], warnings: [], ...found, switchData: exchange } : found;
+    },
+    async assertHasDisks(guest) {
+      const lost = findLostDisks(config, await homeOf(guest), [guest]);
+      if (lost.length === 0) return;
+      // Disks that are merely missing may be on a node from which the configuration was moved.
+      const fix = lost[0]?.cause === "pool" ? lostAdvice(lost) : "tailmox doctor says where to continue from";
+      throw refusal(guest, describeLost(lost), fix);
     },
     async check(guest, failback, { staysOff, overcommit }) {
       const home = await homeOf(guest);

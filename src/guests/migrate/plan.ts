@@ -240,6 +240,7 @@ async function findMigration(
   const target = destination.node;
   assertMayMigrate(config, guest, target.name);
   const source = await cluster.node(guest.home);
+  await destination.assertHasDisks(guest);
   const [runs, uplinks, from, to] = await Promise.all([
     cluster.guests.isRunning(source, guest),
     readUplinks(source),

@@ -141,7 +141,9 @@ function openFailovers({ members }: InspectedCluster): Finding[] {
         ...(isSaved && {
           why: `Replication to ${fromNode} is disabled until they can. Do not enable it yourself.`,
         }),
-        fix: spaceAdvice(failed) ?? "correct the cause; tailmox retries every minute",
+        fix:
+          spaceAdvice(failed) ??
+          "correct the cause; tailmox retries every minute. For a pool that has failed, see: tailmox help failures",
       };
     }
     const waits = { ...about, id: "takeover", level: "advice" } as const;

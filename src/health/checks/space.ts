@@ -25,7 +25,7 @@ function unhealthyPools({ members }: InspectedCluster): Finding[] {
             : "Guests on it hang, replication fails, and tailmox cannot see or protect its volumes.",
           fix: isDegraded
             ? look
-            : `${look}. Once that works again: ${names.map((pool) => `zpool clear ${pool}`).join("; ")}`,
+            : `${look}. Once that works again: ${names.map((pool) => `zpool clear ${pool}`).join("; ")}. If it is lost, see: tailmox help failures`,
         };
       },
     ),

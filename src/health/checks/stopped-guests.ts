@@ -32,6 +32,7 @@ export function stoppedGuestFindings(
     const node = members.find(({ name }) => name === home);
     if (!node?.quorum?.quorate || isStarting(node) || instanceOf(members, id).runs !== false) return [];
     if (!isMeantToRun(guest) || isSet(guest, "template")) return [];
+    if (others.some((one) => one.id === "disks-lost" && one.members.includes(home))) return [];
     if (others.some((one) => (one.guest ?? id) === id && EXPLANATIONS.includes(one.id))) return [];
     return [
       {

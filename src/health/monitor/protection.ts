@@ -14,6 +14,7 @@ import { activityFindings, withoutExplained } from "../activities.ts";
 import { guestFindings } from "../checks/guests.ts";
 import type { Finding } from "../finding.ts";
 import { assessProtection, fixesOf, formatVerdict, type GuestProtection } from "../guest-protection.ts";
+import { lostDiskFindings } from "../lost-disks.ts";
 import type { KnownGuests } from "../situation/guests.ts";
 import { missingNodes } from "../situation/missing.ts";
 import { replicasOf } from "./guests.ts";
@@ -62,6 +63,7 @@ export function watchProtection(): (facts: InspectedCluster, reports: Reports, n
     // finding counts once its nodes have all been read again. At the start, those of the last run must not seem resolved.
     const found = [
       ...activityFindings(facts, { ...assessed, switches }),
+      ...lostDiskFindings(facts, assessed),
       ...withoutExplained(
         guestFindings(facts, assessed.cluster, assessed.nodes, assessed.replicated),
         assessed,

@@ -53,13 +53,22 @@ export function poolTroubles(pool: ThinPool, { lvs }: ThinListing, status: strin
   return troubles;
 }
 
+const UNUSABLE = { failed: "has failed", "needs check": "has damaged metadata", "read-only": "is read-only" };
+
+/** A pool whose data is full works again as soon as something is deleted. One that fails its check at boot stays inactive. */
+export function whyUnusable(pool: ThinPool, node: string): string | undefined {
+  const { health, isActive } = pool;
+  const state = health === "ok" || health === "full" ? !isActive && "is not active" : UNUSABLE[health];
+  return state ? `the thin pool ${lvPath(pool)} on ${node} ${state}` : undefined;
+}
+
 /** The way back for a damaged pool. `metadata` is the used share, which a failed pool does not report. */
 export function repairAdvice(pool: LvName, metadata: number | undefined): string {
   const extend = `lvextend --poolmetadatasize +1G ${lvPath(pool)}`;
   // The kernel keeps up to a tenth of the metadata for itself.
   const isFull = metadata !== undefined && metadata >= 0.9;
   return (
-    "back up or migrate the guests that still work. If journalctl -k shows I/O errors of the disk itself, replace it. " +
+    "back up the guests that still work. If journalctl -k shows I/O errors of the disk itself, replace it. " +
     `Otherwise reboot, and if the pool is then inactive: lvconvert --repair ${lvPath(pool)} && lvchange -ay ${lvPath(pool)}. ` +
     (isFull
       ? `Its metadata is full, so then run: ${extend}`

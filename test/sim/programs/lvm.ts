@@ -95,6 +95,12 @@ const GROUP_BYTES = 1020 * 1024;
 
 function poolRow(node: SimNode, path: string): Row {
   const [pool, { data, metadata }] = [thinPoolOn(node, path), usageOf(node, path)];
+  if (pool.fault)
+    return {
+      lv_attr: pool.fault === "failed" ? "twi-aotzF-" : "twi---tz--",
+      ...{ lv_uuid: `${node.name}-${path}`, lv_size: pool.dataBytes, lv_metadata_size: pool.metadataBytes },
+      ...{ chunk_size: pool.chunkBytes, vg_mda_size: GROUP_BYTES, vg_mda_free: GROUP_BYTES / 4 },
+    };
   return {
     lv_attr: `twi-aot${pool.zeroes ? "z" : "-"}${metadata === 1 ? "M" : data === 1 ? "D" : "-"}-`,
     ...{ lv_uuid: `${node.name}-${path}`, lv_size: pool.dataBytes, lv_metadata_size: pool.metadataBytes },
@@ -157,6 +163,8 @@ function transactionOf(node: SimNode): number {
 
 function statusOf(node: SimNode, path: string): string {
   const [pool, { data, metadata }] = [thinPoolOn(node, path), usageOf(node, path)];
+  if (pool.fault)
+    return pool.fault === "failed" ? `${deviceOf(path)}: 0 ${pool.dataBytes / 512} thin-pool Fail\n` : "";
   const used = (share: number, blocks: number) => `${Math.round(share * blocks)}/${blocks}`;
   return [
     `${deviceOf(path)}: 0 ${pool.dataBytes / 512} thin-pool ${transactionOf(node)}`,

@@ -37,6 +37,8 @@ export function takeSnapshot(node: SimNode, path: string): Snapshot {
   const name = path.split("@")[1] ?? "";
   if (volume.snapshots.some((one) => one.name === name))
     throw new Exit(`cannot create snapshot '${path}': dataset already exists`);
+  if (poolStates.get(node) === "SUSPENDED")
+    throw new Exit(`cannot open '${path}': pool I/O is currently suspended`);
   assertSpace(node, "create snapshots ");
   assertSpace(node, `create snapshot '${path}'`, writtenIntoReservation(volume));
   const guid = node.world.nextSerial();
@@ -135,7 +137,7 @@ export function parseArgs(args: readonly string[], valued: string) {
 /** Counting blocks takes time, so sizes are functions. */
 type Row = Readonly<Record<string, string | number | undefined | (() => number)>>;
 
-/** The health of each node's pool, if it is not ONLINE. Only the listings show it. */
+/** The health of each node's pool, if it is not ONLINE. Only listings and new snapshots show it. */
 export const poolStates = new WeakMap<SimNode, "DEGRADED" | "SUSPENDED">();
 
 /** The datasets that are no volumes. */

@@ -8,7 +8,7 @@ import type { ClusterFacts } from "../../../model/guests/cluster-facts.ts";
 import { formatCards } from "../../../model/guests/reach.ts";
 import { assessOnNodes, type Left, placeGuests } from "../../../model/placement/assess.ts";
 import { formatAdjustments } from "../../../model/placement/assessment.ts";
-import { failsOverOnlyByName } from "../../../model/placement/routers.ts";
+import { failsOverOnlyByName, isRouter } from "../../../model/placement/routers.ts";
 import { readFailovers } from "../../../model/records/failover-file.ts";
 import {
   dueStart,
@@ -117,7 +117,7 @@ export async function findGuests(
   cluster: Cluster,
   remaining: readonly Reader[],
   selection: Selection,
-  { nodes, down }: Outage,
+  { nodes, down, diskless = [] }: Outage,
 ): Promise<Candidates> {
   const config = await cluster.config();
   const [own, moved, failovers, ha, pauses] = await Promise.all([
@@ -145,7 +145,7 @@ export async function findGuests(
   // An interrupted failover, restore or migration may have left a guest in HA's state "ignored".
   const taken = [...earlier, ...pauses.all];
   const stranded = [
-    ...own.filter(({ home }) => down.includes(home)),
+    ...own.filter(({ id, home }) => down.includes(home) || diskless.includes(id)),
     ...stuck.flatMap(({ guest, origins: [home, other] }) => (home && !other ? { ...guest, home } : [])),
   ].map((guest) => ({ ...guest, ha: wantedHaState(guest, taken) }));
   const survey = await readSurvey(cluster, remaining, [...stranded, ...moved.map(({ guest }) => guest)]);
@@ -154,6 +154,8 @@ export async function findGuests(
   const ofHa = stranded.filter(
     (guest) =>
       guest.ha !== undefined &&
+      // HA recovers guests only from a node that it has fenced.
+      !diskless.includes(guest.id) &&
       !isGivenUp(guest, ha) &&
       haObstacle(guest, ha) === undefined &&
       !taken.some((one) => one.guest === guest.id && one.haState),
@@ -169,16 +171,17 @@ export async function findGuests(
     (guest) => isChosen(selection, guest) && !isLeftToHa(guest) && !routers.includes(guest),
   );
   const avoided = nodes.filter((name) => !down.includes(name));
-  const { placed, left } = await planStarts(
-    cluster,
-    remaining,
-    survey,
-    wanted,
-    { ...selection, avoided },
-    fixed,
+  const planned = await planStarts(cluster, remaining, survey, wanted, { ...selection, avoided }, fixed);
+  const needingOff = planned.placed.flatMap((one) =>
+    diskless.includes(one.guest.id) ? (whyNodeMustBeOff(survey, one) ?? []) : [],
   );
+  const placed = planned.placed.filter(({ guest }) => !needingOff.some((one) => one.guest === guest));
   const online = own.filter(
-    ({ id, home }) => down.length > 0 && avoided.includes(home) && selection.guests.includes(id),
+    ({ id, home }) =>
+      down.length + diskless.length > 0 &&
+      avoided.includes(home) &&
+      selection.guests.includes(id) &&
+      !diskless.includes(id),
   );
   const isPlaced = ({ id }: GuestSetup) => placed.some(({ guest }) => guest.id === id);
   const movedByHa = moved.map((one) => {
@@ -192,7 +195,8 @@ export async function findGuests(
   return {
     placed: placed.map((one) => ({ ...one, remarks: [...formatTakeover(one.guest, ha), ...one.remarks] })),
     left: [
-      ...left,
+      ...planned.left,
+      ...needingOff,
       ...online.map((guest) => ({ guest, why: `its node ${guest.home} is online, and keeps it` })),
       ...stuck
         .filter(({ guest, origins }) => origins.length > 1 && isChosen(selection, guest))
@@ -206,6 +210,16 @@ export async function findGuests(
     byHa: [...movedByHa, ...recoveredByHa].filter(({ guest }) => !isPlaced(guest)),
     owners: config.homes,
     earlier,
+  };
+}
+
+/** A node would be cut off without its router, and a restore ends as soon as it sees the guest's node online. */
+function whyNodeMustBeOff({ facts }: Survey, { guest, restore }: Planned): Left | undefined {
+  const reason = restore ? "it has only a backup" : isRouter(facts, guest) && "it is that node's router";
+  if (!reason) return undefined;
+  return {
+    guest,
+    why: `${guest.home} is online, and ${reason} (power ${guest.home} off, then run: tailmox failover ${guest.home} ${guest.id})`,
   };
 }
 

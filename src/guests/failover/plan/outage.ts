@@ -14,6 +14,8 @@ export interface Outage {
   readonly nodes: readonly string[];
   /** Those of them that corosync does not see. */
   readonly down: readonly string[];
+  /** The guests that the owner has named, and whose disks are lost although their node is online. */
+  readonly diskless?: readonly string[];
 }
 
 /** The online nodes on which a failover works. One node of a site may have replicas of another's guests. */

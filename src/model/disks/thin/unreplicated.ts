@@ -12,6 +12,7 @@ import { configPath, findSetup, type GuestSetup } from "../../../pve/guests/gues
 import { datasetIn, datasetsIn } from "../../../pve/guests/storage.ts";
 import type { ClusterConfig, PveNode } from "../../../pve/nodes.ts";
 import { findJob, hasThinJob } from "../../../pve/replication/jobs.ts";
+import { whyUnusable } from "../../../storage/thin/health.ts";
 import type { Lv } from "../../../storage/thin/list.ts";
 import { removeLvs, renameLv, snapshotLvs } from "../../../storage/thin/lvm.ts";
 import { differingBytes, unsharedBytes } from "../../../storage/thin/transfer.ts";
@@ -155,6 +156,12 @@ export async function saveChanges(sides: Sides, failover: Failover): Promise<boo
   const { config, failed, home } = sides;
   const { guest } = failover;
   const [thin, live] = await Promise.all([readScope(failed, failover), home && readScope(home, failover)]);
+  // LVM would rename the disks in a failed pool, but they could not be read, and the jobs would resume in vain.
+  const [trouble] = failover.pools.flatMap((name) => {
+    const pool = thin.pools.get(name);
+    return (pool && whyUnusable(pool, failed.name)) ?? [];
+  });
+  if (trouble) throw new Error(trouble);
   // An older /etc/pve may have brought back the record of an earlier save. The comparison opens a new one.
   const all = [...(await readLeftOver(config, failed, thin, guest))].filter(
     ([name]) => !thin.volumes.has(savedName(failover, name)),

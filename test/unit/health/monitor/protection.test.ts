@@ -180,3 +180,13 @@ test.each([
     expect(watchProtection()(facts, all, NOW).protection?.guests[2]?.verdict).toBe(verdict);
   },
 );
+
+test("a pool that its node has lost raises one finding that leads to the replicas", () => {
+  const all = reports(2, [1, 1]);
+  const datasets = all.get("pve1")?.answers.get("nodeDatasets");
+  if (datasets) datasets.stdout = "";
+  const members = facts.members.map((one) => ({ ...one, isRead: true }));
+  expect(watchProtection()({ ...facts, members }, all, NOW).findings).toMatchObject([
+    { id: "disks-lost", fix: expect.stringContaining("on pve2: tailmox failover pve1 100 101.") },
+  ]);
+});

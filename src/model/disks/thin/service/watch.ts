@@ -226,5 +226,9 @@ function logged(error: unknown): undefined {
 
 function damaged(pool: PoolStatus): WatchedPool["faults"][number] {
   const what = `the thin pool ${lvPath(pool)} has failed, is read-only or needs a check`;
-  return { id: "failed", what, fix: repairAdvice(pool, pool.used?.metadata) };
+  return {
+    id: "failed",
+    what,
+    fix: `${repairAdvice(pool, pool.used?.metadata)}. To start its guests from their replicas, see: tailmox help failures`,
+  };
 }
