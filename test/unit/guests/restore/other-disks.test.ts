@@ -7,7 +7,7 @@ import { takeVersion } from "../../../../src/model/disks/thin/take.ts";
 import { RESTORE_POINTS } from "../../../../src/model/settings/keys.ts";
 import { typeCommand } from "../../../released/command-line.ts";
 import { type Simulator, simulate } from "../../../sim/simulator.ts";
-import { failover } from "../failover/on-simulator.ts";
+import { expectRefusal, failover } from "../failover/on-simulator.ts";
 import { DAY_MS, editConfig, set, skip, timer } from "./scheduled/on-simulator.ts";
 import { named, nameOfKind } from "./thin/history.ts";
 import { byHand, configOf, dataOf, restoring } from "./with-points.ts";
@@ -113,6 +113,18 @@ test.each(["both nodes", "the other site"])(
     }),
   60_000,
 );
+
+test("zfs: a removed disk takes its snapshots along, and a restore asks before it goes on without that disk", () =>
+  withPoint("zfs", async (sim, point, then) => {
+    await sim.runJob("100-0");
+    await removeSecond(sim);
+    await sim.runJob("100-0");
+    expect(sim.whereIs(then[1]?.at(-1))).toEqual([]);
+    sim.write("100");
+    await expectRefusal(sim, "E_RISK", "pve1", restoring(point));
+    await sim.run("pve1", restoring(point, { acceptRisks: ["missing-data"] }));
+    expect(dataOf(sim)).toEqual(then.slice(0, 1));
+  }));
 
 test("thin: a point that an earlier release has taken with a skipped disk is not sent", () =>
   simulate(KINDS.thin.layout, async (sim) => {
