@@ -76,9 +76,9 @@ export function withConsent(stage: Stage, agreed: Preview, ui: Ui, guide: Guide)
   return { ...ui, progress, ask: { ...guide, goOn } };
 }
 
-const ESTIMATE = /[\d.]+ (?:[kMGT]B|[MG]bit\/s)\b|(?<=about|takes)(?: \d+ (?:min|h|days?)\b)+/g;
+const ESTIMATE = /[\d.]+ (?:[kMGT]B|[MG]bit\/s)\b|\d+ % full|(?<=about|takes)(?: \d+ (?:min|h|days?)\b)+/g;
 
-/** Sizes and transfer times drift while guests run. A warning has to be the same to the letter. */
+/** Sizes, fill levels and times drift while guests run. A warning has to be the same to the letter. */
 function gistOf(paragraph: readonly string[]): string {
   const text = paragraph.join("\n");
   return isWarning(paragraph) ? text : text.replace(ESTIMATE, "");

@@ -2,6 +2,7 @@
 
 import { alignColumns, counted, longTime, wrap } from "../../format.ts";
 import { type GuestFate, type SitesReport, siteLines, survives } from "../../health/index.ts";
+import { historyCell, historyNotes } from "./history.ts";
 import type { GuestRow } from "./list.ts";
 
 /** If the other columns are wider than this, the verdict begins on a line of its own. */
@@ -13,10 +14,12 @@ export function listLines(rows: readonly GuestRow[], nowMs: number, sites?: Site
     sites?.known.flatMap(({ ifLost }) => ifLost.guests ?? []).map((fate) => [fate.guest, fate]),
   );
   const table = [
-    { cells: ["guest", "node", "replica", "last sync"], verdict: "if its node fails", notes: [] },
+    { cells: ["guest", "node", "replica", "last sync", "history"], verdict: "if its node fails", notes: [] },
     ...rows.flatMap((row) => tableRows(row, nowMs, fates.get(row.guest))),
   ];
-  const heads = alignColumns(table.map(({ cells }) => cells));
+  // A cluster without restore points needs no column for them.
+  const hasHistory = rows.some(({ history }) => typeof history?.days === "number");
+  const heads = alignColumns(table.map(({ cells }) => (hasHistory ? cells : cells.slice(0, -1))));
   const width = 2 + Math.max(...heads.map(({ length }) => length));
   const body = table.flatMap(({ verdict, notes }, index) => {
     const head = heads[index] ?? "";
@@ -38,14 +41,17 @@ export function listLines(rows: readonly GuestRow[], nowMs: number, sites?: Site
 
 /** A guest takes one row for each replica. */
 function tableRows(row: GuestRow, nowMs: number, fate: GuestFate | undefined) {
-  const { guest, name, node, replicas, firstCopies: syncs } = row;
+  const { guest, name, node, replicas, firstCopies: syncs, history } = row;
   const targets = [...new Set([...replicas.map(({ place }) => place), ...syncs.map(({ target }) => target)])];
   return (targets.length > 0 ? targets : ["-"]).map((target, index, all) => {
     const { time = null, answered } = replicas.find(({ place }) => place === target) ?? {};
     const none = target === "-" ? "-" : answered === false ? "unknown" : "none";
     const age = time === null ? none : `${longTime(nowMs - time * 1000)} ago`;
     return {
-      cells: index === 0 ? [`${guest} ${name ?? ""}`.slice(0, 24), node, target, age] : ["", "", target, age],
+      cells:
+        index === 0
+          ? [`${guest} ${name ?? ""}`.slice(0, 24), node, target, age, history ? historyCell(history) : "-"]
+          : ["", "", target, age, ""],
       verdict: index === 0 ? verdictOf(row) : "",
       notes: index === all.length - 1 ? [...siteNotes(row, fate), ...notesOf(row, nowMs)] : [],
     };
@@ -72,7 +78,10 @@ function siteNotes(
   return [`if its site fails: ${fate.text}${fixes.size > 0 ? `. Fix: ${[...fixes].join("; ")}` : ""}`];
 }
 
-function notesOf({ protection, replicas, firstCopies: syncs, backup }: GuestRow, nowMs: number): string[] {
+function notesOf(
+  { protection, replicas, firstCopies: syncs, backup, history }: GuestRow,
+  nowMs: number,
+): string[] {
   const lacks = protection?.verdict === "unprotected" && syncs.length === 0 ? protection.obstacles : [];
   const reasons = [
     // The row itself shows that the guest has no replica.
@@ -99,6 +108,7 @@ function notesOf({ protection, replicas, firstCopies: syncs, backup }: GuestRow,
         ? []
         : [`!! job ${job} is disabled`]),
     ]),
+    ...(history ? historyNotes(history) : []),
     ...(backup?.failed ? [`!! the last backup${where} failed`] : []),
     ...(backup?.time && protection?.source !== "backup"
       ? [`last backup${where}: ${longTime(nowMs - backup.time * 1000)} ago`]

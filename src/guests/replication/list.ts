@@ -36,6 +36,7 @@ import { isShared } from "../../pve/guests/storage.ts";
 import { jobsOf } from "../../pve/replication/jobs.ts";
 import { nodeOutOfSpace, REPLICATION_STATE, SPACE_ERRORS_PROBE } from "../../pve/replication/state.ts";
 import { THIN_STATES_PROBE } from "../../pve/replication/thin-state.ts";
+import { type History, readHistories } from "./history.ts";
 
 /** A guest in the output of `tailmox replicate --json`. */
 export interface GuestRow {
@@ -53,6 +54,8 @@ export interface GuestRow {
   readonly backup: RecoveryPoint | null;
   /** What happens if its node fails. It is null for a template, and for a deleted guest that is still queued. */
   readonly protection: ProtectionReport | null;
+  /** Its scheduled restore points. It is missing for a deleted guest. */
+  readonly history?: History | undefined;
 }
 
 interface Replica extends RecoveryPoint {
@@ -81,11 +84,19 @@ interface ReplicaList {
   readonly sites: SitesReport;
 }
 
+/** The rows lack their `history`, which takes another listing on each node. */
 export async function listReplicas(cluster: Cluster): Promise<GuestRow[]> {
-  return (await readReplicaList(cluster)).guests;
+  return (await readList(cluster, { withHistory: false })).guests;
 }
 
-export async function readReplicaList(cluster: Cluster): Promise<ReplicaList> {
+export function readReplicaList(cluster: Cluster): Promise<ReplicaList> {
+  return readList(cluster, { withHistory: true });
+}
+
+async function readList(
+  cluster: Cluster,
+  { withHistory }: { readonly withHistory: boolean },
+): Promise<ReplicaList> {
   const [config, sites] = await Promise.all([cluster.config(), cluster.sites()]);
   const [stored, guests, failovers, reached] = await Promise.all([
     readClusterFacts(cluster.here),
@@ -114,11 +125,12 @@ export async function readReplicaList(cluster: Cluster): Promise<ReplicaList> {
     const foreign = guests.filter(({ home }) => home !== name);
     return host ? readNodeFacts(host, foreign, ROOM_PROBES) : parseNodeFacts(name, new Map());
   };
-  const [absent, facts, logs, nodes] = await Promise.all([
+  const [absent, facts, logs, nodes, histories] = await Promise.all([
     sites.all.length > 1 ? readAbsent(cluster) : {},
     withNewServers(stored, [...hosts.values()]),
     Promise.all([...hosts].map(readLogs)).then((all) => new Map(all.flat())),
     Promise.all([...reached.keys()].map(readFacts)),
+    withHistory ? readHistories(config, guests, hosts) : undefined,
   ]);
   const assessed = await withBackups({ cluster: facts, guests, nodes }, sites, hosts);
   const protections = protectionsOf(assessed);
@@ -169,6 +181,7 @@ export async function readReplicaList(cluster: Cluster): Promise<ReplicaList> {
       replicas,
       backup: backup ? { place: backup.place, time: backup.time, failed: !backup.ok } : null,
       protection: assessment ? protectionReport(assessment, clock.now()) : null,
+      ...(histories && { history: histories.get(id) }),
     };
   });
   return {

@@ -143,7 +143,7 @@ export async function replicateAutomatically(
   const before = await readSettings(cluster.here);
   const thin = await planOptIn(cluster, before);
   const changes = [...given, ...thin.changes];
-  const { lines, planned, skipped } = await previewAuto(cluster, before.with(changes), before);
+  const { lines, planned, skipped, pools } = await previewAuto(cluster, before.with(changes), before);
   phase[skipped.some(({ fix }) => fix) ? "warn" : "ok"](`${planned.length} to replicate`);
   const plan = {
     title: "Plan",
@@ -164,6 +164,7 @@ export async function replicateAutomatically(
       mbit,
     })),
     skipped: skipped.map(({ guest, why }) => ({ guest, why })),
+    pools,
   };
   return { ...(await apply(cluster, plan, "automatic", options, ui)), details };
 }

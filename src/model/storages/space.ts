@@ -5,7 +5,7 @@ import { UserError } from "../../errors.ts";
 import { size } from "../../format.ts";
 import type { PoolSpace, Usages } from "../../storage/pool.ts";
 import { isThin, poolOf, shownName } from "../../storage/volume-names.ts";
-import { fillOf, roomBefore } from "../space/limits.ts";
+import { type Capacity, fillOf, roomBefore } from "../space/limits.ts";
 
 /** The additional space that a dataset is going to take. */
 export interface SpaceNeed {
@@ -80,11 +80,11 @@ export function freeUpAdvice(node: string, pool = "", bytes?: number): string {
   return `free up space on ${node}${amount}. To see what uses it, run there: tailmox doctor --space; ${listing}`;
 }
 
-export function hasQuota({ name }: PoolSpace): boolean {
+export function hasQuota({ name }: Pick<PoolSpace, "name">): boolean {
   return name.includes("/");
 }
 
-export function poolTitle(node: string, space: PoolSpace): string {
+export function poolTitle(node: string, space: Pick<PoolSpace, "name">): string {
   if (isThin(space.name)) return `the thin pool of ${shownName(space.name)} on ${node}`;
   return `the ZFS ${hasQuota(space) ? "dataset" : "pool"} ${space.name} on ${node}`;
 }
@@ -102,17 +102,19 @@ export function describeSpace(node: string, space: PoolSpace): string {
 /** The fill level that automatic replication must not reach. It leaves more free than a command, because nobody sees its plan. */
 export type FillLimit = "filling" | "low";
 
-/** What would stay free in a storage's dataset. */
-export function roomAfter(parent: string, usages: Usages, needs: readonly SpaceNeed[], limit: FillLimit) {
+/** A storage's dataset as it would be with these needs. */
+export function capacityAfter(parent: string, usages: Usages, needs: readonly SpaceNeed[]): Capacity {
   const { used = 0, available = 0 } = usages.get(parent) ?? {};
   const pool = usages.get(poolOf(parent));
   // Without a quota, the findings about space go by the size of the whole pool.
   const total = pool && pool.available <= 1.05 * available ? pool.used + pool.available : used + available;
-  const left = available - neededIn(parent, needs);
-  return {
-    left,
-    isEnough: roomBefore({ freeBytes: left, totalBytes: total }, limit === "low" ? "sync" : "alert") >= 0,
-  };
+  return { freeBytes: available - neededIn(parent, needs), totalBytes: total };
+}
+
+/** What would stay free in a storage's dataset. */
+export function roomAfter(parent: string, usages: Usages, needs: readonly SpaceNeed[], limit: FillLimit) {
+  const after = capacityAfter(parent, usages, needs);
+  return { left: after.freeBytes, isEnough: roomBefore(after, limit === "low" ? "sync" : "alert") >= 0 };
 }
 
 /** Throws E_COPY_ROOM if a guest's `own` snapshots would take too much. Those of thin disks take nothing, and always pass. */

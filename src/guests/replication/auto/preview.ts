@@ -20,6 +20,7 @@ import { onlineNode } from "../../../model/splits/online.ts";
 import { offloadWarnings } from "../../../tailnet/cli/offload.ts";
 import { leftOutLines } from "../left-out.ts";
 import { describeTransfer, type PlannedSync, syncNotes } from "../plan.ts";
+import { outlookLines, outlookOf, type PoolOutlook } from "./outlook.ts";
 import { isWanted, placeReplicas, RATE_ADVICE } from "./place.ts";
 import { because, fixesOf, reasonsOf } from "./problems.ts";
 import { surveyNode } from "./survey.ts";
@@ -29,6 +30,7 @@ interface Preview {
   readonly lines: readonly string[];
   readonly planned: readonly PlannedSync[];
   readonly skipped: readonly Skipped[];
+  readonly pools: readonly PoolOutlook[];
 }
 
 /** One without a fix is left out on purpose, or only for now. */
@@ -44,7 +46,12 @@ export async function previewAuto(cluster: Cluster, settings: Settings, before: 
   if (optsIn) await assertNoOlderNodes(cluster);
   const ofThin = optsIn ? [WITH_THIN, GIVE_UP_NOTE] : [];
   if (!settings.get(AUTO_REPLICATE))
-    return { lines: before.peek(AUTO_REPLICATE) ? [SWITCHED_OFF] : ofThin, planned: [], skipped: [] };
+    return {
+      lines: before.peek(AUTO_REPLICATE) ? [SWITCHED_OFF] : ofThin,
+      planned: [],
+      skipped: [],
+      pools: [],
+    };
   await cluster.status();
   if (settings.get(REPLICATE_RATE) === undefined && (await readShaping(cluster.here)) !== "ours") {
     throw new UserError(
@@ -78,8 +85,10 @@ export async function previewAuto(cluster: Cluster, settings: Settings, before: 
       else if (why !== undefined) skipped.push({ guest: one.guest.id, why });
     }
   }
+  const pools = outlookOf(planned, view);
   const lines = [
     ...plannedLines(planned),
+    ...outlookLines(pools),
     ...(await leftOutLines(planned.map(({ facts }) => facts))),
     ...skipSteps(planned.map(({ facts }) => facts.guest.plan)).map(
       ({ title }) => `For Proxmox's replication, tailmox will ${title}.`,
@@ -91,7 +100,7 @@ export async function previewAuto(cluster: Cluster, settings: Settings, before: 
     `New guests follow within 5 min, unless they have the tag ${NO_REPLICA_TAG}.`,
     ...(view.config.jobs.length > 0 ? [EXISTING_JOBS] : []),
   ];
-  return { lines, planned, skipped };
+  return { lines, planned, skipped, pools };
 }
 
 const SWITCHED_OFF =
