@@ -217,9 +217,10 @@ sub give_way {
   my $is_replacing = $type =~ $REPLACING;
   my @freed = $is_replacing ? @volumes : $type =~ /rollback|migrate|template/ ? () : detached($guest, @volumes);
   end_streams($is_replacing, $type ? @volumes : @freed);
-  # A job still sends an unused disk, but not one that has been moved away.
+  # A job still sends an unused disk, so its saved data gives way only to what may be its removal, or once it has been moved.
+  my $may_remove = $is_replacing || $type =~ /^(?:imgdel)?$/;
   my %is_moved = map { $_ => 1 } $type =~ /move/ ? unnamed(config_of($guest), @freed) : ();
-  @freed = grep { $is_moved{$_} || !has_origin($_) } @freed if !$is_replacing && has_job($guest);
+  @freed = grep { $is_moved{$_} || !has_origin($_) } @freed if !$may_remove && has_job($guest);
   @freed = left_behind($guest, @volumes) if $type =~ /migrate/;
   # Proxmox starts the task of a rollback even for a guest that is on another node.
   my @blockers = $type =~ /rollback/ && config_of($guest) ? map { rollback_blockers($_) } @volumes : ();

@@ -68,6 +68,7 @@ function mayBeFreed(
   );
   if (uses.length === 0 && type.includes("move")) return true;
   const isAttached = uses.some(({ role }) => role !== "unused" && role !== "memory");
+  if (type === "" || type === "imgdel") return !isAttached;
   const hasOrigin = snapshots.some((one) => one.holds.has("tailmox") && !isPinOrOfSync(one));
   return !isAttached && !(hasOrigin && jobsOf(node.db, guest).length > 0);
 }

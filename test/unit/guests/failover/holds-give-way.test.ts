@@ -1,6 +1,7 @@
 /* The owner uses Proxmox's own tools on a replicated guest whose volumes have holds or clones of ours. */
 
 import { describe, expect } from "bun:test";
+import { ignoreExit } from "../../../sim/programs/replication.ts";
 import type { Simulator } from "../../../sim/simulator.ts";
 import { pinsOn } from "../restore/deleted-guests.ts";
 import { byHand, dataOf, it, pointsOf, restoring } from "../restore/with-points.ts";
@@ -75,17 +76,22 @@ describe.each([
   });
 });
 
-it("a disk with saved changes can be removed only after those, because its job would fail", async (sim) => {
-  await add(sim);
-  sim.write("100");
-  await sim.crash("pve1");
-  await sim.run("pve2", failover());
-  await sim.boot("pve1");
-  await expectReplicating(sim);
-  expect(await removeDisk(sim).catch(String)).toContain("cannot destroy");
-  await expectReplicating(sim);
-  for (const { name } of (await pointsOf(sim)).filter((one) => one.name.startsWith("saved-")))
-    await sim.run("pve2", restoring(name, { action: "delete" }));
-  await byHand(sim, "set", "100", "--delete", "unused0");
-  await expectReplicating(sim);
-});
+for (const isReplaced of [false, true])
+  it(`a disk with saved changes can be ${isReplaced ? "replaced" : "removed"}, and those stay until they are deleted`, async (sim) => {
+    await add(sim);
+    const writes = sim.write("100");
+    await sim.crash("pve1");
+    await sim.run("pve2", failover());
+    await sim.boot("pve1");
+    await expectReplicating(sim);
+    await removeDisk(sim);
+    if (isReplaced) await byHand(sim, "set", "100", "--scsi1", "local-zfs:1");
+    await sim.runJob("100-0").catch(ignoreExit);
+    await sim.applySettings();
+    await expectReplicating(sim);
+    for (const write of writes) expect(sim.whereIs(write)).not.toEqual([]);
+    for (const { name } of (await pointsOf(sim)).filter((one) => one.name.startsWith("saved-")))
+      await sim.run("pve2", restoring(name, { action: "delete", acceptRisks: ["whole-disk"] }));
+    await expectReplicating(sim);
+    expect(sim.nodes.flatMap(({ volumes }) => [...volumes.keys()]).join()).not.toContain("kept-");
+  });

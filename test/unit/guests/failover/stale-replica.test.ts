@@ -45,6 +45,12 @@ describe.each([
       await move(sim);
       expect(sim.node(home).volumes.has(SECOND)).toBe(false);
     },
+    async "is removed"(sim) {
+      await byHand(sim, "set", "100", "--delete", "scsi1");
+      await sim.runJob("100-0");
+      await byHand(sim, "set", "100", "--delete", "unused0");
+      expect(sim.node(home).volumes.has(SECOND)).toBe(false);
+    },
     "is excluded": (sim) => byHand(sim, "set", "100", "--scsi1", "local-zfs:vm-100-disk-1,replicate=0"),
   };
   for (const [title, change] of Object.entries(changes))
@@ -63,6 +69,19 @@ describe.each([
       await sim.run("pve1", restoring(name, { action: "delete", acceptRisks: ["whole-disk"] }));
       expectKept(sim, writes.slice(0, 1));
     });
+
+  it("an unused disk keeps its saved data and its replica while another disk is added", async (sim) => {
+    const writes = await save(sim);
+    const [disk, replica] = [home, target].map((node) => volumeOn(sim.node(node), SECOND));
+    const held = () => disk?.snapshots.filter(({ holds }) => holds.size > 0).map(({ guid }) => guid);
+    const before = held();
+    await byHand(sim, "set", "100", "--delete", "scsi1");
+    await byHand(sim, "set", "100", "--scsi2", "local-zfs:1");
+    await sim.runJob("100-0");
+    expect([held(), before?.length]).toEqual([before, 1]);
+    expect(replica).toBe(volumeOn(sim.node(target), SECOND));
+    expectKept(sim, writes);
+  });
 
   it("a migration by hand renames the disks", async (sim) => {
     const writes = await save(sim);

@@ -218,6 +218,7 @@ const NO_JOB = { "var/lib/tailmox/replicated": "pool rpool/data\nstorage local-z
 test.each<[string, string, Files, string[]]>([
   ["has been moved", "move_volume", { [CONFIG]: "rootfs: tank:subvol-100-disk-0\n" }, FREED],
   ["is unused, and replicated", "move_volume", { [CONFIG]: `unused0: ${VOLID}\n` }, []],
+  ["is unused, and freed", "imgdel", { [CONFIG]: `unused0: ${VOLID}\n` }, FREED],
   ["is unused, without a job", "move_volume", { [CONFIG]: `unused0: ${VOLID}\n`, ...NO_JOB }, FREED],
   ["has migrated", "vzmigrate", jobTo("pve2"), FREED],
   ["has migrated without a job", "qmigrate", NO_JOB, FREED],
@@ -235,6 +236,17 @@ test.each<[string, string, Files, string[]]>([
     ...files,
   });
   expect(await lockStorage()).toEqual(changes);
+});
+
+test("a replicated disk with saved data gives way to its removal, which has no task", async () => {
+  await start({
+    ...{ ...STORAGES, [CONFIG]: `unused0: ${VOLID}\n`, snapshots: `${DISK}@two\n` },
+    "var/lib/tailmox/replicated": "job 100\npool rpool/data\nstorage local-zfs\n",
+    datasets: datasets(`${DISK} 7 -`, `${KEPT} 8 ${DISK}@two`),
+    holds: `${DISK}@two\ttailmox\ttoday\n`,
+  });
+  lockConfig();
+  expect(await lockStorage()).toEqual(FREED);
 });
 
 test("an unused disk with a job does not give way while its holds cannot be read", async () => {
