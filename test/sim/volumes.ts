@@ -55,6 +55,8 @@ export interface Volume {
   origin?: Snapshot;
   /** How often ZFS has rewritten its header alone (docs/facts/zfs.md#writes-that-change-nothing). */
   header?: number;
+  /** The user properties with which it was cloned. */
+  userProperties?: readonly string[];
   /** Its `volsize` in bytes, for the tests that care. */
   size?: number;
   /** The resume token of an unfinished `zfs recv -s`. */

@@ -4,6 +4,7 @@ import { basename, dirname } from "node:path/posix";
 import { reasonOf, UserError } from "../../errors.ts";
 import type { Plan, Step } from "../../host/step.ts";
 import type { Cluster } from "../../model/cluster.ts";
+import { SECOND_GUEST_NOTE } from "../../model/disks/advice.ts";
 import { driver } from "../../model/disks/disks.ts";
 import type { MountedVolume } from "../../model/disks/driver.ts";
 import { refusal } from "../../model/disks/driver.ts";
@@ -25,6 +26,7 @@ import { parseGuestConfig } from "../../pve/guests/config.ts";
 import { withSettings } from "../../pve/guests/edit-config.ts";
 import { configPath } from "../../pve/guests/guest.ts";
 import { NO_POINTS_TAG } from "../../pve/guests/snapshots.ts";
+import { datasetsIn } from "../../pve/guests/storage.ts";
 import { readVmidRules, recordVmid, whyVmidRefused } from "../../pve/guests/vmids.ts";
 import { SNAPSHOT_BYTES } from "../../storage/pool.ts";
 import { guestOfDisk, isCloudInitName, MOUNTED_PREFIX, shownName } from "../../storage/volume-names.ts";
@@ -40,9 +42,19 @@ function nodeFor(point: DiskVersion, { guests }: Versions): string {
   );
 }
 
-/** The first line of the second guest's description. It also tells a repeated command that the VMID is its own. */
+/** The first line of the second guest's description. */
 function heading({ guest, name }: DiskVersion): string {
-  return `#Restore point ${name} of guest ${guest}, without a network\n`;
+  return `${SECOND_GUEST_NOTE}${name} of guest ${guest}, without a network\n`;
+}
+
+/** Whether an earlier run has made this guest. A clone or a backup of that guest has the same description. */
+async function isFromEarlierRun(cluster: Cluster, node: string, point: DiskVersion, text = "") {
+  if (!text.startsWith(heading(point))) return false;
+  const guest = parseGuestConfig(text);
+  if (guest.settings.get("lock") === "create") return true;
+  for (const volume of datasetsIn(await cluster.config(), guest))
+    if (await driver.isCloned(await cluster.node(node), volume)) return true;
+  return false;
 }
 
 interface BesidePlan extends Plan {
@@ -81,7 +93,7 @@ export async function planBeside(
   const wanted = heading(point) + withSettings(text, own);
   const guest = { id, tool };
   const path = configPath(guest, node);
-  if (!(await readPveFile(cluster.here, path))?.startsWith(heading(point))) {
+  if (!(await isFromEarlierRun(cluster, node, point, await readPveFile(cluster.here, path)))) {
     await assertFreeVmid(cluster, id, found, node);
     await assertAllowedVmid(cluster, id);
   }

@@ -13,6 +13,7 @@ import { changedSettings } from "../../model/guests/left-out.ts";
 import { formatAdjustments, isRisky } from "../../model/placement/assessment.ts";
 import { recordTestFailovers, UNDO } from "../../model/records/failover-file.ts";
 import {
+  FIRST_TEST_VMID,
   TESTS_STATE,
   type TestFailover,
   type TestResult,
@@ -209,9 +210,6 @@ function formatHookscripts(testable: readonly Planned[], { skipHookscripts }: Te
   ];
 }
 
-/** Clones get VMIDs far above those that people choose. */
-const FIRST_VMID = 999_999_000;
-
 /** Starts a clone whose disks are ready, and waits until it has booted. `untried` is as in `cloneConfig`. */
 type Boot = (host: Host, clone: GuestSetup, untried: readonly string[], dataMs: number) => Promise<void>;
 
@@ -282,7 +280,7 @@ async function bootReplica(
   cluster: Cluster,
   guest: GuestSetup,
   { node: target, point }: Planned,
-  { skipHookscripts, firstVmid = FIRST_VMID }: CloneOptions,
+  { skipHookscripts, firstVmid = FIRST_TEST_VMID }: CloneOptions,
   boot: Boot,
 ): Promise<void> {
   const config = await cluster.config();

@@ -1,6 +1,7 @@
 /** The advice in a footprint that is the same for every driver. */
 
 import { basename } from "node:path/posix";
+import { configPath, findSetup } from "../../pve/guests/guest.ts";
 import type { ClusterConfig } from "../../pve/nodes.ts";
 import { parseVolume, SAVED_PREFIX, TEST_INFIX } from "../../storage/volume-names.ts";
 import type { Cluster } from "../cluster.ts";
@@ -16,6 +17,7 @@ import {
 } from "../records/failovers.ts";
 import { COMPARE_UNIT } from "../records/protection.ts";
 import { RESTORES_STATE, type RestoreRecord } from "../records/restores.ts";
+import { isTestVmid } from "../records/scheduled-tests.ts";
 import { type DataSwitch, readOpenSwitches, undoCommand } from "../records/switches.ts";
 import { FOOTPRINT_KINDS, type FootprintAdvice, type FootprintItem } from "./footprint.ts";
 
@@ -101,6 +103,16 @@ export function advice(
 
 export const COMPARE = `systemctl restart ${COMPARE_UNIT}`;
 
+/** The notes of a guest from `tailmox restore --as` begin with this. */
+export const SECOND_GUEST_NOTE = "#Restore point ";
+
+/** Anybody can write or copy such notes, so only the mark on a disk proves anything. Other notes make the guest the owner's. */
+export async function hasSecondGuestNote({ config, node }: Records, guest: string): Promise<boolean> {
+  const setup = config.homes.get(guest) === node ? await findSetup(config, guest) : undefined;
+  const text = setup && (await config.here.text(configPath(setup, node)));
+  return text?.startsWith(SECOND_GUEST_NOTE) === true;
+}
+
 /** Returns undefined for a guest's own disk, and for a replica. */
 export function adviceByName(facts: Records, volume: NamedVolume): FootprintAdvice | undefined {
   const { name, guest, tool, isSecondGuest } = volume;
@@ -119,7 +131,7 @@ export function adviceByName(facts: Records, volume: NamedVolume): FootprintAdvi
     const command = `tailmox failover ${restore.from}${restore.isTest ? " --test" : ""}`;
     return advice("unfinished", what, "finish or delete it, if its command was interrupted", command);
   }
-  if (isSecondGuest || (use === "disk" && basename(name).includes(TEST_INFIX))) {
+  if (isSecondGuest || (use === "disk" && isTestVmid(guest) && basename(name).includes(TEST_INFIX))) {
     const what = `guest ${guest}, the clone from ${isSecondGuest ? "a restore point" : "a test failover"}`;
     if (facts.config.homes.get(guest) !== facts.node) return destroy("clone", what, volume);
     return advice("clone", what, "delete it permanently", `${tool} stop ${guest}; ${tool} destroy ${guest}`);

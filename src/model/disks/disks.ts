@@ -56,6 +56,7 @@ const routed: Driver = {
   },
 
   clone: (node, content, ...rest) => driverOf(content.volume).clone(node, content, ...rest),
+  isCloned: (node, volume) => driverOf(volume).isCloned(node, volume),
   rename: (node, from, to) => driverOf(from).rename(node, from, to),
   mount: (node, volume, sinceMs) => driverOf(volume).mount(node, volume, sinceMs),
   async delete(cluster, copies) {

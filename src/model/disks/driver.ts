@@ -45,6 +45,8 @@ export interface Driver {
 
   /** Makes a writable volume with that content. Returns false if the content is gone. */
   clone(node: PveNode, content: Copy, volume: string, isContainer?: boolean): Promise<boolean>;
+  /** Whether `clone` has made this disk of a guest. The volume itself records that, where Proxmox offers no way to write. */
+  isCloned(node: PveNode, volume: string): Promise<boolean>;
   /** Changes nothing unless `from` exists and `to` does not. */
   rename(node: PveNode, from: string, to: string): Promise<void>;
   /** Mounts saved data or a clone read-only. With `sinceMs`, it also searches the files that have changed since. */

@@ -11,6 +11,13 @@ export const NO_TEST_TAG = "tailmox-no-test";
 
 /** The clones of scheduled tests have VMIDs from here on, above those of `failover --test`. */
 export const FIRST_SCHEDULED_VMID = 999_999_500;
+/** Clones get VMIDs far above those that people choose. */
+export const FIRST_TEST_VMID = 999_999_000;
+
+/** A guest with a lower VMID is the owner's, whatever its tags and its disks are called. */
+export function isTestVmid(id: string): boolean {
+  return Number(id) >= FIRST_TEST_VMID;
+}
 
 const guest = z.string().regex(/^\d{1,9}$/);
 

@@ -1,6 +1,7 @@
 import { MOUNTED_PREFIX, RESTORING_PREFIX, SAVED_PREFIX, TEST_INFIX } from "../../storage/volume-names.ts";
 import {
   BARRIER_PREFIX,
+  CLONE_PROPERTY,
   HOLD_TAG,
   LEFT_PREFIX,
   ORIGIN_PREFIX,
@@ -10,13 +11,20 @@ import {
 } from "../../storage/zfs/names.ts";
 import type { Installed } from "./installed.ts";
 
-/** Our hold tag, snapshots and datasets. We set no user property. test/static/zfs-names.test.ts finds undeclared names. */
+/** Our hold tag, user property, snapshots and datasets. test/static/zfs-names.test.ts finds undeclared names. */
 export const ZFS_OBJECTS: readonly Installed[] = [
   {
     names: [HOLD_TAG],
     purpose: "The tag of all holds, including those on the origin snapshots of saved data",
     createdBy: "`tailmox-protect.service`, `failover`, `restore`",
     removedBy: "tailmox, together with what the hold protects",
+  },
+  {
+    names: [CLONE_PROPERTY],
+    purpose:
+      "The user property that marks a disk as a clone of tailmox. On LVM-thin, it is the tag `tmx.clone`.",
+    createdBy: "`restore --as`, `failover --test`",
+    removedBy: "Whatever deletes that disk",
   },
   {
     names: [`@${SYNC_PREFIX}NODE_TIME__`],

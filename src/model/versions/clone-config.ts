@@ -8,6 +8,7 @@ import type { GuestSetup } from "../../pve/guests/guest.ts";
 import { withoutUid } from "../../pve/guests/uid.ts";
 import { keyIs, volumeRole } from "../../pve/traits/config-keys.ts";
 import { guestOfDisk, isCloudInitName, TEST_INFIX } from "../../storage/volume-names.ts";
+import { isTestVmid } from "../records/scheduled-tests.ts";
 
 const TAG = "tailmox-rehearsal";
 
@@ -17,7 +18,7 @@ export function hasCloneTag({ settings }: Pick<GuestSetup, "settings">): boolean
 }
 
 export function isClone({ id, settings }: GuestSetup): boolean {
-  if (!hasCloneTag({ settings })) return false;
+  if (!isTestVmid(id) || !hasCloneTag({ settings })) return false;
   const own = volumesOf({ settings }).filter((volume) => !volume.isCdrom && !isImage(volume));
   return own.every(({ volid }) => volid.includes(`-${id}${TEST_INFIX}`));
 }

@@ -92,3 +92,6 @@ export function pointName({ name }: Named): string | undefined {
   const stamp = new RegExp(`^${POINT_PREFIX}(\\d{8}-\\d{4})$`).exec(name)?.[1];
   return stamp && `auto-${stamp}`;
 }
+
+/** The user property of a guest's disk that tailmox has cloned. Its value is the disk's name, so no copy is taken for it. */
+export const CLONE_PROPERTY = "tailmox:clone";

@@ -323,7 +323,9 @@ const CHANGES: Readonly<Record<string, (node: SimNode, args: readonly string[]) 
     assertSpace(node, `create '${to}'`);
     // On real ZFS, the clones that a restore makes of a VM's disks had a rewritten header.
     const isRewritten = /\/restoring-.*-vm-/.test(to);
+    const userProperties = args.filter((one) => /^\w+:\w+=/.test(one));
     node.volumes.set(to, {
+      ...(userProperties.length > 0 && { userProperties }),
       data: origin.data,
       snapshots: [],
       origin,
@@ -357,8 +359,11 @@ export const programs: Record<string, Program> = {
   },
   zfs({ node, args: [verb = "", ...args] }) {
     if (verb === "list") return list(node, args);
-    // Properties are not simulated.
-    if (verb === "get" && args.includes("all")) return volumeOn(node, args.at(-1) ?? "") && "";
+    // Other properties are not simulated.
+    if (verb === "get" && args.includes("all"))
+      return (volumeOn(node, args.at(-1) ?? "").userProperties ?? [])
+        .map((one) => `${one.replace("=", "\t")}\n`)
+        .join("");
     if (verb === "holds")
       return args
         .slice(1)

@@ -124,7 +124,7 @@ function plansOf(
 /** Why there is nothing to protect, at least for now. */
 function whyUnfit({ config, settings }: ClusterView, guest: GuestSetup, text: string): string | undefined {
   if (guest.settings.get("lock") === "create") return "it is still being created or restored";
-  if (isClone(guest) || TEST_VM.test(text)) return "it exists only for a test";
+  if (isClone(guest) || isTestVm(guest, text)) return "it exists only for a test";
   if (!systemDiskOf(guest)) return "it has no disk yet";
   if (guest.disks.length === 0 || !guest.disks.every(({ isShared }) => isShared)) return undefined;
   // A storage that no other site can use protects nothing there.
@@ -136,8 +136,10 @@ function whyUnfit({ config, settings }: ClusterView, guest: GuestSetup, text: st
   return offsite.length === 0 || offsite.some(canUse) ? "its disks are on shared storage" : undefined;
 }
 
-/** The marker in the description of a VM of `tailmox testbed` (src/testbed/vms.ts). */
-const TEST_VM = unix(/^#tailmox-testbed/m);
+/** The marker in the description of a VM of `tailmox testbed` (src/testbed/vms.ts) counts only on the VM that it names. */
+function isTestVm({ id }: GuestSetup, text: string): boolean {
+  return unix(/^#tailmox-testbed.*?vmid(?:"|%22)(?::|%3A)(\d+)/m).exec(text)?.[1] === id;
+}
 
 function needsOf(
   { config, settings }: ClusterView,

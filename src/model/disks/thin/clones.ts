@@ -27,7 +27,7 @@ import type { Cluster } from "../../cluster.ts";
 import { type Copy, type MountedVolume, refusal } from "../driver.ts";
 import { folderOf, mountWith } from "../mounts.ts";
 import { findSnapshot } from "./inventory.ts";
-import { versionName } from "./layout.ts";
+import { CLONE_PREFIX, versionName } from "./layout.ts";
 import MOUNT_VOLUME from "./mount-volume.sh" with { type: "text" };
 import { readThin, type ThinNode } from "./pools.ts";
 import UNMOUNT_VOLUME from "./unmount-volume.sh" with { type: "text" };
@@ -47,10 +47,19 @@ export async function cloneVolume(
   const name = guestOfDisk(clone) ? basename(clone) : thin.lvNameOf(clone);
   if (!made) {
     await unblockPoolsOf(node, [origin]);
-    await snapshotLvs(node, [{ origin, name, as: isMounted(clone) ? "scratch" : "disk" }]);
+    const tags = guestOfDisk(clone) ? [CLONE_PREFIX + name] : [];
+    await snapshotLvs(node, [{ origin, name, tags, as: isMounted(clone) ? "scratch" : "disk" }]);
   }
   if (isContainer && !made?.isOpen) await clearMmp(node, { vg: origin.vg, name });
   return true;
+}
+
+export function hasCloneMark(lv: Lv | undefined): boolean {
+  return lv?.tags.includes(CLONE_PREFIX + lv.name) === true;
+}
+
+export async function isClonedVolume(node: PveNode, volume: string): Promise<boolean> {
+  return hasCloneMark((await readThin(node)).volumes.get(volume));
 }
 
 export async function renameVolume(node: PveNode, from: string, to: string): Promise<void> {

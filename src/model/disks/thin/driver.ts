@@ -4,7 +4,7 @@ import type { PoolSpace } from "../../../storage/pool.ts";
 import { guestOfDisk, parseVolume } from "../../../storage/volume-names.ts";
 import type { Driver } from "../driver.ts";
 import type { ComparableVolume } from "../volume.ts";
-import { cloneVolume, deleteVolumes, mountVolume, renameVolume } from "./clones.ts";
+import { cloneVolume, deleteVolumes, isClonedVolume, mountVolume, renameVolume } from "./clones.ts";
 import { discardPresent, switchNeeds } from "./discard.ts";
 import { exchangeVolumes } from "./exchange.ts";
 import { thinFootprint } from "./footprint.ts";
@@ -47,6 +47,7 @@ export const thinDriver: Driver = {
   footprint: thinFootprint,
   freed: freedOnThin,
   clone: cloneVolume,
+  isCloned: isClonedVolume,
   rename: renameVolume,
   mount: mountVolume,
   delete: deleteVolumes,

@@ -1,6 +1,6 @@
 /** Says for each logical volume of ours what it is, and how the owner frees it. */
 
-import { configPath, findSetup } from "../../../pve/guests/guest.ts";
+import { findSetup } from "../../../pve/guests/guest.ts";
 import { findJob } from "../../../pve/replication/jobs.ts";
 import { type Lv, lvPath } from "../../../storage/thin/list.ts";
 import { guestOfDisk, isThin, parseVolume, SAVED_PREFIX, vmidIn } from "../../../storage/volume-names.ts";
@@ -14,6 +14,7 @@ import {
   adviceForReplica,
   cancelSync,
   type FootprintPart,
+  hasSecondGuestNote,
   type Records,
   readRecords,
   summed,
@@ -21,7 +22,7 @@ import {
 } from "../advice.ts";
 import type { Driver } from "../driver.ts";
 import type { FootprintAdvice, FootprintItem } from "../footprint.ts";
-import { mountedName, partsOf } from "./clones.ts";
+import { hasCloneMark, mountedName, partsOf } from "./clones.ts";
 import { freedByLvs } from "./freed.ts";
 import { fieldsOf, unfinishedIn, versionsIn } from "./layout.ts";
 import { lvOf, readStore, type Store, type StoredVersion } from "./store.ts";
@@ -50,9 +51,12 @@ export const thinFootprint: Driver["footprint"] = async (cluster, node, measureW
   for (const version of [...versionsIn(store.lvs), ...unfinishedIn(store.lvs)])
     add(lvsOf(version), await adviceForVersion(records, version, await isSending(node, version.guest)));
   for (const lv of store.volumes.values()) {
-    const isOurs = /^tmx[a-z]*_/.test(lv.name) || lv.name.startsWith(`snap_${SAVED_PREFIX}`);
+    const hasPrefix = /^tmx(?:part|new)?_/.test(lv.name) || lv.name.startsWith(`snap_${SAVED_PREFIX}`);
+    // The owner may have a volume such as "tmx_data".
+    const guest = vmidIn(lv.name.replaceAll("_", "-"));
+    const isOurs = (hasPrefix && guest !== undefined) || lv.name === `tmx_repair-${lv.pool}`;
     if (!left.has(lv.uuid) || !isOurs) continue;
-    const what = `what an unfinished command has made for guest ${vmidIn(lv.name.replaceAll("_", "-"))}`;
+    const what = `what an unfinished command has made${guest === undefined ? "" : ` for guest ${guest}`}`;
     add([lv], advice("unfinished", what, "delete it, unless that command is still running", removal([lv])));
   }
   const items = summed(parts);
@@ -83,8 +87,7 @@ async function adviceForVolume(records: Records, store: Store, name: string) {
   const guest = parseVolume(name)?.guest ?? "";
   const setup =
     guestOfDisk(name) && config.homes.get(guest) === node ? await findSetup(config, guest) : undefined;
-  const text = setup && (await config.here.text(configPath(setup, node)));
-  const isSecondGuest = text?.startsWith("#Restore point ") === true;
+  const isSecondGuest = hasCloneMark(store.volumes.get(name)) && (await hasSecondGuestNote(records, guest));
   return adviceByName(records, {
     name,
     guest,

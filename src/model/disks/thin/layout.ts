@@ -19,6 +19,8 @@ export const DAMAGED_TAG = "tmx.damaged";
 export const KEPT_PREFIX = "tmx.keptUntilMs=";
 /** The guest's syncs are waiting for the sake of this kept point. */
 export const DISPUTED_TAG = "tmx.disputed";
+/** With the LV's own name, this tag marks a guest's disk that tailmox has cloned. */
+export const CLONE_PREFIX = "tmx.clone=";
 
 /** An LV, named like a volume: "lvmthin:STORAGE/LV". */
 export interface TaggedLv {

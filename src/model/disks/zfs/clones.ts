@@ -1,6 +1,6 @@
 /** Makes, mounts and destroys the datasets that stand beside a guest's volumes: clones and saved data. */
 
-import { dirname } from "node:path/posix";
+import { basename, dirname } from "node:path/posix";
 import { UserError } from "../../../errors.ts";
 import { clock } from "../../../host/clock.ts";
 import type { Host } from "../../../host/host.ts";
@@ -8,7 +8,7 @@ import type { PveNode } from "../../../pve/nodes.ts";
 import { changeStorage, storageFailure } from "../../../storage/command.ts";
 import { guestOfDisk, isFileSystem, isSaved, parseVolume } from "../../../storage/volume-names.ts";
 import type { Dataset, Datasets } from "../../../storage/zfs/datasets.ts";
-import { BARRIER_PREFIX } from "../../../storage/zfs/names.ts";
+import { BARRIER_PREFIX, CLONE_PROPERTY } from "../../../storage/zfs/names.ts";
 import type { Cluster } from "../../cluster.ts";
 import type { Copy, MountedVolume } from "../driver.ts";
 import { folderOf, mountWith } from "../mounts.ts";
@@ -28,8 +28,14 @@ export async function cloneDataset(node: PveNode, content: Copy, name: string): 
   await node.zfs.clone(source, name, {
     ...(isFileSystem(name) && ofFiles),
     ...(isMounted && { readonly: "on" }),
+    ...(guestOfDisk(name) !== undefined && { [CLONE_PROPERTY]: basename(name) }),
   });
   return true;
+}
+
+export async function isClonedDataset(node: PveNode, name: string): Promise<boolean> {
+  if (!(await node.zfs.selected([name])).has(name)) return false;
+  return (await node.zfs.ownProperties(name))[CLONE_PROPERTY] === basename(name);
 }
 
 async function sourceOf(node: PveNode, { volume, snapshot }: Copy, known: Datasets) {

@@ -3,7 +3,7 @@ import { isBarrier } from "../../../storage/zfs/names.ts";
 import type { Driver } from "../driver.ts";
 import { savedName } from "../names.ts";
 import { addBarriers, deleteBarriers, hideSnapshots, holdOrigins, restoreSnapshotNames } from "./barriers.ts";
-import { cloneDataset, deleteDatasets, mountDataset, renameDataset } from "./clones.ts";
+import { cloneDataset, deleteDatasets, isClonedDataset, mountDataset, renameDataset } from "./clones.ts";
 import { compareVolumes, hasReplacedDisk } from "./compare.ts";
 import { exchangeDisks, reserveSpace } from "./exchange.ts";
 import { footprint } from "./footprint.ts";
@@ -34,6 +34,7 @@ export const zfsDriver: Driver = {
   footprint,
   freed: freedOnZfs,
   clone: cloneDataset,
+  isCloned: isClonedDataset,
   rename: renameDataset,
   mount: mountDataset,
   delete: deleteDatasets,

@@ -4,7 +4,8 @@ import { dirname } from "node:path/posix";
 import { quote } from "../../../host/ssh.ts";
 import { unix } from "../../../host/unix-text.ts";
 import { readAttachedDatasets } from "../../../pve/guests/attached.ts";
-import { configPath, readSetup } from "../../../pve/guests/guest.ts";
+import { configPath, findSetup, readSetup } from "../../../pve/guests/guest.ts";
+import { snapshotsIn } from "../../../pve/guests/snapshots.ts";
 import { datasetsIn, otherPoolsOf } from "../../../pve/guests/storage.ts";
 import type { ClusterConfig, PveNode } from "../../../pve/nodes.ts";
 import { findJob, jobsOf } from "../../../pve/replication/jobs.ts";
@@ -33,6 +34,7 @@ import {
   COMPARE,
   cancelSync,
   destroy,
+  hasSecondGuestNote,
   type NamedVolume,
   type Records,
   readRecords,
@@ -40,6 +42,7 @@ import {
   withFreed,
 } from "../advice.ts";
 import type { FootprintAdvice, FootprintItem } from "../footprint.ts";
+import { isClonedDataset } from "./clones.ts";
 import { freedByNames } from "./freed.ts";
 import { isHeldBarrier } from "./volumes.ts";
 
@@ -118,7 +121,10 @@ function adviceForSnapshot(
     const command = `zfs release ${HOLD_TAG} ${quote(path)}`;
     return advice("hold", "a hold that no record explains", "let its snapshot be deleted", command);
   }
-  if ((isOwn || volume.role === "replica") && /^auto-\d{8}-\d{4}$/.test(pointName(snapshot) ?? name))
+  if (
+    (isOwn || volume.role === "replica") &&
+    (pointName(snapshot) !== undefined || volume.listedPoints.includes(name))
+  )
     return adviceForPoints(guest, isOwn);
   const job = parseJobSnapshot(name)?.job;
   if (!isOwn || clone || job === undefined || jobsOf(config).some(({ id }) => id === job)) return undefined;
@@ -127,11 +133,10 @@ function adviceForSnapshot(
 }
 
 interface Volume extends Dataset, NamedVolume {
-  /**
-   * An "orphan" was replicated once, but `tailmox replicate --remove` would leave it, because it may have data of its own.
-   * A "second guest" is from `tailmox restore --as`.
-   */
-  readonly role: "replica" | "former replica" | "partial replica" | "orphan" | "second guest" | undefined;
+  /** An "orphan" was replicated once, but `tailmox replicate --remove` would leave it, because it may have data of its own. */
+  readonly role: "replica" | "former replica" | "partial replica" | "orphan" | undefined;
+  /** The guest's scheduled points that are snapshots of Proxmox. One of the owner's may have such a name too. */
+  readonly listedPoints: readonly string[];
 }
 
 interface FootprintFacts extends Records {
@@ -161,10 +166,18 @@ async function readFootprintFacts(cluster: Cluster, node: PveNode): Promise<Foot
       role,
       tool,
       removal: deletion,
-      isSecondGuest: role === "second guest",
+      isSecondGuest:
+        isDisk && (await hasSecondGuestNote(records, guest)) && (await isClonedDataset(node, dataset.name)),
+      listedPoints: isDisk && dataset.snapshots.length > 0 ? await readListedPoints(config, guest) : [],
     });
   }
   return { ...records, volumes, holds };
+}
+
+async function readListedPoints(config: ClusterConfig, guest: string): Promise<string[]> {
+  const setup = await findSetup(config, guest);
+  const text = setup && (await config.here.text(configPath(setup, setup.home)));
+  return snapshotsIn(text ?? "").flatMap(({ name, isScheduled }) => (isScheduled ? name : []));
 }
 
 async function roleOf(
@@ -175,10 +188,7 @@ async function roleOf(
   volume: Dataset,
 ): Promise<Volume["role"]> {
   const home = config.homes.get(guest);
-  if (home === node) {
-    const text = volume.origin && (await config.here.text(configPath(await readSetup(config, guest), node)));
-    return text?.startsWith("#Restore point ") ? "second guest" : undefined;
-  }
+  if (home === node) return undefined;
   const wasSent = ({ name }: Snapshot) => name.startsWith(initialSyncPrefix(node));
   const isComplete = volume.snapshots.some(runTime);
   if (!isComplete && volume.token === undefined && !volume.snapshots.some(wasSent)) return undefined;

@@ -91,8 +91,9 @@ test("a guest with a shared system disk is not tested, and a guest that merely h
   simulate({}, async (sim) => {
     await sim.addGuest("100", { disks: ["shared"] });
     await sim.addGuest("200", { on: "pve2", config: "tags: tailmox-rehearsal\n" });
+    await sim.addGuest("201", { on: "pve2", disks: [], config: "tags: tailmox-rehearsal\n" });
     expect((await sim.run("pve2", rehearse()))?.guests).toEqual([]);
-    expect(sim.runningOn("200")).toEqual(["pve2"]);
+    expect([sim.runningOn("200"), sim.runningOn("201")]).toEqual([["pve2"], ["pve2"]]);
   }));
 
 test("the next test removes what one that was killed at any change has left behind", async () => {

@@ -80,8 +80,8 @@ test("excluded, unfinished and temporary guests are skipped silently, and an idl
     await sim.addGuest("102", { disks: [], config: "efidisk0: local-zfs:vm-102-disk-0\n", running: false });
     await sim.addGuest("103", { disks: ["shared"] });
     await sim.addGuest("104", { config: `${mark.replaceAll(":", "%3A").replace(/^/gm, "#")}\n` });
-    const clone = "tags: tailmox-rehearsal\nscsi0: local-zfs:vm-105-rehearsal-0\n";
-    await sim.addGuest("105", { disks: [], config: clone, running: false });
+    const clone = "tags: tailmox-rehearsal\nscsi0: local-zfs:vm-999999000-rehearsal-0\n";
+    await sim.addGuest("999999000", { disks: [], config: clone, running: false });
     await sim.addGuest("106");
     const restore = { guest: "9", tool: "qm", from: "pve2", node: "pve1", vmid: "106", isTest: true };
     const restores = [{ ...restore, backup: "a:b", storage: "a", foreign: [] }];
@@ -97,6 +97,10 @@ test("excluded, unfinished and temporary guests are skipped silently, and an idl
     sim.log.length = 0;
     await tick(sim);
     expect([...commands, ...sim.logged(/./)]).toEqual([]);
+    // A clone of a test VM inherits its notes, but is the owner's.
+    await sim.addGuest("108", { config: `${mark.replaceAll(":", "%3A").replace(/^/gm, "#")}\n` });
+    await settle(sim);
+    expect(jobs(sim)).toContainEqual(expect.stringMatching(/^108-0 /));
   }));
 
 test("a guest waits for its lock and for an upgrade, without an alert", () =>
