@@ -6,14 +6,10 @@ import { measureSavedData } from "../guests/restore/saved-space.ts";
 import { readDuties, retentionIn } from "../guests/restore/scheduled/duties.ts";
 import { expire, listExpired, mayExpire } from "../guests/restore/scheduled/expiry.ts";
 import { needsPoint, type PointGuest, readAgain, volumesToTake } from "../guests/restore/scheduled/guests.ts";
-import {
-  guestObstacle,
-  IS_BUSY,
-  type KnownSpace,
-  lackOfSpace,
-} from "../guests/restore/scheduled/obstacles.ts";
+import { guestObstacle, IS_BUSY, lackOfSpace, lacks } from "../guests/restore/scheduled/obstacles.ts";
 import { deleteUnusedConfigs, prune } from "../guests/restore/scheduled/prune.ts";
 import { repair } from "../guests/restore/scheduled/repair.ts";
+import { keepSpace } from "../guests/restore/scheduled/space.ts";
 import { POINT_RETRIES } from "../guests/restore/scheduled/troubles.ts";
 import { clock } from "../host/clock.ts";
 import { waitFor } from "../host/run.ts";
@@ -26,6 +22,7 @@ import { type Trouble, taskName } from "../model/records/restore-points.ts";
 import { deleteSavedConfig, readSavedConfig, saveConfig } from "../model/records/saved-configs.ts";
 import { readSettings } from "../model/settings/settings.ts";
 import { hasCurrentFiles, untilMembershipChanges } from "../model/splits/current-files.ts";
+import { RoomError } from "../model/storages/space.ts";
 import { settingsToStore } from "../model/versions/config-at.ts";
 
 /** The command that has chosen the setting is still running when the unit starts. */
@@ -42,14 +39,19 @@ export async function runScheduledPoints(unguarded: Cluster): Promise<void> {
   for (const guest of duties.damaged) await repairGuest(cluster, guest);
   // A full root file system must not cost the guests their points.
   await obstacleOf(() => measureSavedData(cluster, node));
+  const isQuiet = await waitFor(COMMAND_MS, 5_000, async () => (await nodeObstacle(cluster)) === undefined);
+  // This comes before the retention, which would delete a point that has yet to be kept.
+  if (isQuiet) {
+    const failure = await obstacleOf(() => keepSpace(cluster, node, duties.retention));
+    if (failure) console.log(`The space on ZFS could not be looked after: ${reasonOf(failure)}`);
+  }
   if (duties.due.length + duties.untidy.length + duties.expired.length === 0) return;
-  await waitFor(COMMAND_MS, 5_000, async () => (await nodeObstacle(cluster)) === undefined);
   // What a shorter retention frees may be the space for the next points.
   for (const guest of duties.untidy) await tidy(cluster, guest);
-  const [name, space]: [string, KnownSpace] = [`auto-${timeStamp(clock.now())}`, new Map()];
+  const name = `auto-${timeStamp(clock.now())}`;
   // All points are taken before their predecessors go, so that those of one run are as close together as possible.
   for (const guest of duties.due)
-    await runTask(cluster, guest.id, "take", () => takePoint(cluster, guest, name, space));
+    await runTask(cluster, guest.id, "take", () => takePoint(cluster, guest, name));
   const { untidy, guests } = await readDuties(cluster, node, await readSettings(cluster.here));
   for (const guest of untidy) await tidy(cluster, guest);
   for (const saved of duties.expired.map(nameOf))
@@ -76,7 +78,7 @@ async function tidy(cluster: Cluster, known: PointGuest): Promise<void> {
   await repairGuest(cluster, known);
 }
 
-async function takePoint(cluster: Cluster, known: PointGuest, point: string, space: KnownSpace) {
+async function takePoint(cluster: Cluster, known: PointGuest, point: string) {
   const { here } = cluster;
   // A run over many guests takes minutes, in which the owner may have changed anything.
   const guest = await readAgain(cluster, known);
@@ -88,13 +90,17 @@ async function takePoint(cluster: Cluster, known: PointGuest, point: string, spa
   const obstacle = (await guestObstacle(cluster, guest)) ?? (await nodeObstacle(cluster));
   if (obstacle !== undefined) return waiting(obstacle);
   const volumes = volumesToTake(await cluster.config(), guest);
-  const shortage = await lackOfSpace(cluster, guest, volumes, space);
+  const shortage = await lackOfSpace(cluster, guest, volumes);
   if (shortage !== undefined) return { cause: "space", warning: shortage } as const;
   await saveConfig(here, id, settingsToStore(guest.text));
   const outcome = await driver.takePoint(cluster, guest, volumes, point).catch(async (error: unknown) => {
     await deleteSavedConfig(here, id);
+    if (error instanceof RoomError) return error.place;
     throw error;
   });
+  // What older points free of a thin pool's metadata shows only when they are gone.
+  if (typeof outcome !== "string")
+    return { cause: "space", warning: lacks(outcome.node, { name: outcome.pool }) } as const;
   if (outcome !== "taken") {
     await deleteSavedConfig(here, id);
     return waiting(outcome === "busy" ? IS_BUSY : "its configuration is being changed");

@@ -4,6 +4,7 @@ import type { Step } from "../../host/step.ts";
 import type { PveNode } from "../../pve/nodes.ts";
 import type { JobKind, ReplicaId, ReplicationJob } from "../../pve/replication/jobs.ts";
 import type { JobSettings } from "../../pve/replication/replication.ts";
+import { isPostponed } from "../../pve/replication/state.ts";
 import type { Usages } from "../../storage/pool.ts";
 import type { Cluster } from "../cluster.ts";
 import type { InitialSync } from "../records/initial-syncs.ts";
@@ -122,6 +123,8 @@ export async function syncSoon(
   if (!job.isEnabled || job.source === undefined) return;
   const source = await cluster.node(job.source);
   if (when && !(await replication.isIdle(source, job.guest, 10))) return;
-  if (when && !(await replication.state(source, job))?.fail_count) return;
+  const state = await replication.state(source, job);
+  // The guest's node lets a postponed job continue once it has seen that the run fits.
+  if (isPostponed(state) || (when && !state?.fail_count)) return;
   await replication.scheduleNow(source, job.id);
 }

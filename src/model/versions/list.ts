@@ -20,6 +20,7 @@ import { driver } from "../disks/disks.ts";
 import { type Copy, type DiskSnapshot, type ListedVolume, pointOf } from "../disks/driver.ts";
 import { hasIndependentSnapshots, savedName, volumeOf } from "../disks/names.ts";
 import type { Volume } from "../disks/volume.ts";
+import { inForce, readKept } from "../disks/zfs/kept.ts";
 import { readFailovers } from "../records/failover-file.ts";
 import {
   isOfOutage,
@@ -31,6 +32,7 @@ import {
   type SavedDisk,
 } from "../records/failovers.ts";
 import { listPointConfigs, readSavedConfig } from "../records/saved-configs.ts";
+import type { KeptPoint } from "../records/unusual-changes.ts";
 import { readBackupVersions } from "./backups.ts";
 import { settingsAt, withStoredSettings } from "./config-at.ts";
 import type { DiskVersion, SnapshotVersion, Version, VersionDisk, Versions } from "./version.ts";
@@ -38,6 +40,8 @@ import type { DiskVersion, SnapshotVersion, Version, VersionDisk, Versions } fro
 interface Seen extends Pick<Versions, "nodes" | "config"> {
   /** The stored settings of scheduled points, by "VMID NAME". */
   readonly stored: ReadonlyMap<string, string | undefined>;
+  /** By VMID, the points on ZFS from before an unusual change. */
+  readonly kept: ReadonlyMap<string, KeptPoint>;
 }
 
 interface Search {
@@ -82,7 +86,9 @@ export async function readVersions(
   const stored = new Map<string, string | undefined>();
   for (const one of await listPointConfigs(here))
     if (ids.includes(one.guest)) stored.set(`${one.guest} ${one.point}`, await readSavedConfig(here, one));
-  const seen: Seen = { stored, config, nodes: inventory.nodes };
+  // A failover must not depend on this record. The part that writes it reports it if it is damaged.
+  const kept = await readKept(cluster).catch(() => new Map<string, KeptPoint>());
+  const seen: Seen = { stored, kept, config, nodes: inventory.nodes };
   const found = ids.map(async (id) => {
     const guest = guests.get(id);
     const saved = records
@@ -245,16 +251,17 @@ function snapshotPoints(
 
 /**
  * A replica keeps a point that the guest has lost until its next sync. That is of use only if the guest's node fails. An
- * independent point stays there for as long as its settings are stored.
+ * independent point stays there for as long as its settings are stored, and a kept one for as long as its job waits.
  */
 function isLeaving(
-  { nodes, stored }: Seen,
+  { nodes, stored, kept }: Seen,
   { id, home }: GuestSetup,
   { name, section, disks }: DiskVersion,
 ): boolean {
   const copies = disks.flatMap((disk) => disk.copies);
   if (stored.has(`${id} ${name}`) && copies.some(({ volume }) => hasIndependentSnapshots(volume)))
     return false;
+  if (kept.get(id)?.isGivenUp && inForce(kept.get(id))?.point === name) return false;
   const hasDisks = copies.some(({ volume }) => nodes.get(home)?.has(volume));
   return section === undefined && hasDisks && !copies.some(({ node }) => node === home);
 }

@@ -63,6 +63,8 @@ export interface Replication {
   run(source: Host, job: string, why?: "for a move"): Promise<void>;
   /** Makes a job due, without waiting for its run. */
   scheduleNow(source: Host, job: string): Promise<void>;
+  /** Keeps Proxmox's scheduler from running a job on ZFS before this time. Any run and `scheduleNow` end that. */
+  postpone(source: Host, replica: ReplicaId, untilMs: number): Promise<void>;
   /** Whether no replication run and no migration of a guest is under way on a node, or ends within `waitSeconds`. */
   isIdle(node: Host, guest: string, waitSeconds: number): Promise<boolean>;
   /**
@@ -183,6 +185,16 @@ export function openReplication(nodes: Nodes): Replication {
       kindOfJob(job) === "thin"
         ? updateThinState(source, await existing(job), () => ({ last_try: 0 }))
         : pvesr(source, "schedule-now", job),
+    async postpone(source, { guest, target }, untilMs) {
+      const known = rawStates.parse(parseJson(await readStates(source, guest)))[guest];
+      const [key, until] = [`local/${target}`, Math.floor(untilMs / 1000)];
+      const state = {
+        ...z.looseObject({}).catch({}).parse(known?.[key]),
+        last_try: until,
+        tailmox_postponed: until,
+      };
+      await pvesr(source, "set-state", guest, JSON.stringify({ ...known, [key]: state }));
+    },
     async isIdle(node, guest, waitSeconds) {
       const hasEnded = async () => !(await isSyncing(node, guest).catch(() => true));
       if ((await thinJobs(node, guest)).length > 0 && !(await waitFor(1_000 * waitSeconds, 500, hasEnded)))

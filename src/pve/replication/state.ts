@@ -15,6 +15,9 @@ export const REPLICATION_STATE = "/var/lib/pve-manager/pve-replication-state.jso
 const jobState = z.object({
   fail_count: z.coerce.number().default(0),
   last_sync: z.coerce.number().default(0),
+  last_try: z.coerce.number().optional().catch(undefined),
+  /** tailmox has put `last_try` there to postpone the job. Proxmox keeps this field, and changes that one with each run. */
+  tailmox_postponed: z.number().optional().catch(undefined),
   duration: z.coerce.number().default(0).catch(0),
   error: line.default("").catch(""),
   /** Only tailmox's own jobs say what to do about their error. */
@@ -25,6 +28,10 @@ const jobState = z.object({
 const stateFile = z.record(z.string().regex(/^\d+$/), z.record(line, jobState));
 
 export type JobState = z.infer<typeof jobState> & ReplicaId;
+
+export function isPostponed(state: JobState | undefined): boolean {
+  return state?.last_try !== undefined && state.last_try === state.tailmox_postponed;
+}
 
 /** Adds what THIN_STATES_PROBE has printed to the text of REPLICATION_STATE. */
 export function joinStates(zfs = "", thin = ""): string {
@@ -108,21 +115,23 @@ const GRACE_MS = 60 * 60_000;
 /** `config` is the text of the job files. `nowMs` must come from the node that runs the jobs. */
 export function lateCopies(state: string, config: string, nowMs: number): LateCopy[] {
   const jobs = parseSections(config).map((section) => parseJob(section, undefined));
-  return parseReplicationState(state).flatMap(
-    ({ guest, target, fail_count: times, last_sync: last, duration }) => {
-      const lastMs = last * 1000;
-      if (nowMs - lastMs < GRACE_MS) return [];
-      const job = jobs.find((one) => isSameReplica(one, { guest, target }));
-      // A job that has never run may be new, and one that fails is reported by `failedCopies`.
-      if (!job?.isEnabled || times > 0 || last === 0) return [];
-      const pauseMs = longestPauseMs(job.schedule, lastMs);
-      // A later release of Proxmox may know more forms of schedules.
-      if (pauseMs === undefined) return [];
-      const repeats = Number.isFinite(pauseMs);
-      if (nowMs - lastMs < (repeats ? pauseMs : 0) + 2 * duration * 1000 + GRACE_MS) return [];
-      return [{ guest, target, lastMs, job: job.id, schedule: job.schedule, repeats }];
-    },
+  // Whoever has postponed a job says why.
+  const states = parseReplicationState(state).filter(
+    (one) => !isPostponed(one) || 1000 * (one.last_try ?? 0) < nowMs,
   );
+  return states.flatMap(({ guest, target, fail_count: times, last_sync: last, duration }) => {
+    const lastMs = last * 1000;
+    if (nowMs - lastMs < GRACE_MS) return [];
+    const job = jobs.find((one) => isSameReplica(one, { guest, target }));
+    // A job that has never run may be new, and one that fails is reported by `failedCopies`.
+    if (!job?.isEnabled || times > 0 || last === 0) return [];
+    const pauseMs = longestPauseMs(job.schedule, lastMs);
+    // A later release of Proxmox may know more forms of schedules.
+    if (pauseMs === undefined) return [];
+    const repeats = Number.isFinite(pauseMs);
+    if (nowMs - lastMs < (repeats ? pauseMs : 0) + 2 * duration * 1000 + GRACE_MS) return [];
+    return [{ guest, target, lastMs, job: job.id, schedule: job.schedule, repeats }];
+  });
 }
 
 export type UntriedJob = ReplicaId & { readonly isThin?: boolean };

@@ -37,7 +37,8 @@ test(
       const [applied] = await sim.applySettings("pve1");
       expect(applied?.parts.flatMap(({ done }) => done)).toEqual([]);
       const isOwnStorage = (line: string) =>
-        /^zfs list .*-d1 .*--(?: rpool)?(?: rpool\/data\S*)+$/.test(line);
+        /^zfs list .*-d[01] .*--(?: rpool)?(?: rpool\/data\S*)+$/.test(line) ||
+        /^zfs list -Hp -t \S+ -o \S+ -- rpool rpool\/data$/.test(line);
       expect(lines.filter((line) => !isHarmless(line) && !isOwnStorage(line))).toEqual([]);
       expect(lines.length).toBeLessThanOrEqual(30);
       const queries = lines.filter((line) => line.startsWith("systemctl "));

@@ -1,8 +1,8 @@
 /**
  * Scheduled restore points, which are snapshots that Proxmox does not list. Each node looks after its own guests in
  * src/services/restore-points.ts, which this part starts. That finishes failed deletions of snapshots (repair.ts), takes
- * the points that are due, deletes those that are no longer kept (prune.ts), and deletes the expired disks of deleted
- * guests (expiry.ts).
+ * the points that are due, deletes those that are no longer kept (prune.ts), keeps room on ZFS (space.ts), and deletes
+ * the expired disks of deleted guests (expiry.ts).
  */
 
 import { counted } from "../../../format.ts";
@@ -30,6 +30,7 @@ import { wantsPoints, whyNoPoints } from "./eligible.ts";
 import { describeExpired, listExpired } from "./expiry.ts";
 import { readGuests } from "./guests.ts";
 import { LENGTHS, surplusOf } from "./retention.ts";
+import { readSpaceDuty } from "./space.ts";
 import { adviceOn, problemOf } from "./troubles.ts";
 
 export const POINTS_JOB: ScheduledUnit = {
@@ -50,11 +51,13 @@ export const restorePointsPart: Part = {
     const duties = await readDuties(cluster, node, settings);
     const { retention, runs, troubles, damaged, due, untidy, expired } = duties;
     const advised = await withoutInitialSyncs(cluster, duties.guests);
+    const space = await readSpaceDuty(cluster, node, duties.guests, retention);
     const problems = [
+      ...space.problems,
       ...[...troubles, ...(await heldUp(cluster, duties))].map((one) => problemOf(node, one, retention)),
       ...advised.flatMap((guest) => adviceOn(guest, retention, true)),
     ].flatMap((one) => one ?? []);
-    const hasWork = untidy.length + damaged.length + due.length + expired.length > 0;
+    const hasWork = untidy.length + damaged.length + due.length + expired.length > 0 || space.hasWork;
     // This throws for a value that cannot be read, which is not the same as "off".
     if (!hasWork) for (const setting of [RESTORE_POINTS, KEEP_DELETED]) settings.get<unknown>(setting);
     const isKept = retention !== undefined || troubles.length > 0;
@@ -114,7 +117,10 @@ async function heldUp(cluster: Cluster, { retention, runs, troubles, due }: Duti
 
 async function previewPoints({ cluster, settings }: PartContext): Promise<string[]> {
   const retention = retentionIn(settings);
-  if (!retention) return ["No more restore points are taken. The existing ones stay until you delete them."];
+  if (!retention)
+    return [
+      "No more restore points are taken. The existing ones stay until you delete them, or their pool is almost full.",
+    ];
   const config = await cluster.config();
   const unknown: string[] = [];
   const lists = [...config.members.keys()].map(async (name) => {

@@ -1,16 +1,19 @@
 /** The unit records what it could not do, and the part turns that into findings and alerts. */
 
-import { counted } from "../../../format.ts";
+import { counted, utcTime } from "../../../format.ts";
 import { clock } from "../../../host/clock.ts";
 import { pointOf } from "../../../model/disks/driver.ts";
 import type { Retries } from "../../../model/parts/runner.ts";
 import type { Problem } from "../../../model/problem.ts";
 import { POINTS_STATE, POINTS_UNIT, type Trouble } from "../../../model/records/restore-points.ts";
 import type { Retention } from "../../../model/settings/retention.ts";
+import { KEPT_MS } from "../../../model/space/churn.ts";
+import { freeUpAdvice, poolTitle } from "../../../model/storages/space.ts";
 import { NO_POINTS_TAG } from "../../../pve/guests/snapshots.ts";
 import { wantsPoints, whyBlocked, whyNoPoints } from "./eligible.ts";
 import type { PointGuest } from "./guests.ts";
 import { LENGTHS } from "./retention.ts";
+import type { Run } from "./runs.ts";
 
 /** Each attempt writes to /etc/pve, or adds a failed task to Proxmox's list. */
 export const POINT_RETRIES: Retries = { file: POINTS_STATE, pauseMs: () => 30 * 60_000 };
@@ -54,7 +57,7 @@ export function problemOf(
     });
   if (cause === "space")
     return problem("restore-point-space", `guest ${subject} gets no more restore points`, {
-      why: `They have stopped, because ${reason}. tailmox does not delete old points to make room for new ones.`,
+      why: `They have stopped, because ${reason}, although older points give way.`,
       fix:
         `free up space there. tailmox restore ${subject} --list shows its points, ` +
         `and tailmox restore ${subject} POINT --delete deletes one permanently. ` +
@@ -63,6 +66,48 @@ export function problemOf(
   return cause === "failed"
     ? problem("restore-point-failed", `the restore point of guest ${subject} could not be taken`)
     : problem("restore-point-late", `the restore point of guest ${subject} is more than one ${noun} late`);
+}
+
+/** A job that waits for its turn, or for a node that is reported as offline, needs nothing of the owner. */
+export function problemOfRun(node: string, { job, guest, kept, waitsFor, pool }: Run): Problem | undefined {
+  const { id, title } = guest;
+  const common = { level: "danger", members: [node], guest: id } as const;
+  const place = pool ? poolTitle(job.target, pool) : job.target;
+  const freeUp = freeUpAdvice(job.target, pool?.name);
+  if (waitsFor === "room")
+    return {
+      ...common,
+      id: "replication-no-room",
+      what: `replication of ${title} waits, because its changes do not fit into ${place}`,
+      why: `They would not fit even without the restore points. The replica gets older, and its snapshot on ${node} grows.`,
+      fix:
+        `${freeUp}. Replication then continues by itself. Or replace the replica, which permanently deletes the points of guest ${id}, ` +
+        `and leaves it without a replica until all of it has been sent again: tailmox replicate --remove ${id} ${job.target}; ` +
+        `tailmox restore ${id} scheduled --delete; tailmox replicate ${id} ${job.target}`,
+    };
+  if (!kept || (waitsFor !== "unusual" && waitsFor !== "last copy")) return undefined;
+  const restore = `tailmox restore ${id} ${kept.point}`;
+  const [lack, recover, accept] =
+    waitsFor === "unusual"
+      ? [
+          `${place} has no room for both the change and the version from before`,
+          `go back: ${restore}`,
+          `free up space on ${job.target}, or let the old version go: ${restore} --delete`,
+        ]
+      : [
+          `the next sync would delete the version from before, for which ${node} has no room`,
+          `start the old version as a second guest on ${job.target}: ${restore} --as NEWID`,
+          `let the old version go, on ${node}: pvesr schedule-now ${job.id}`,
+        ];
+  return {
+    ...common,
+    id: "replication-unusual",
+    what: `replication of ${title} waits, because the guest has changed unusually much`,
+    why:
+      `A large upgrade does this, and so does ransomware. It waits because ${lack}. ` +
+      `${job.target} keeps ${kept.point} until ${utcTime(kept.noticedMs + KEPT_MS)} UTC.`,
+    fix: `look at the guest. If its data is damaged, ${recover}. ` + `If the change is intended, ${accept}`,
+  };
 }
 
 /** A guest that gets no more points may be excluded only for a while. */

@@ -13,6 +13,7 @@ import { readWaiting, renameVolume } from "./in-place.ts";
 import { listVolumesOf, readPools } from "./list.ts";
 import { discardPresent, switchNeeds } from "./plan-exchange.ts";
 import { clearSnapshot, obstructs, zfsPoints } from "./points.ts";
+import { setWaiting } from "./postpone.ts";
 import { readReplica, renumber, replicaReader } from "./replicas.ts";
 import { makeRoom, planRoom } from "./room.ts";
 import { saveChanges, turnIntoReplica } from "./save.ts";
@@ -84,6 +85,7 @@ export const onlyOnZfs = {
   // Both nodes have the same points, which give way together.
   planRoom,
   makeRoom,
+  setWaiting,
   // Saving data needs space, a volume can reserve it, and listing a pool is slow.
   readWaiting,
   reserve: reserveSpace,

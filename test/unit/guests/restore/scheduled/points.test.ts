@@ -188,7 +188,7 @@ test.each(["online", "offline"])(
       await sim.runJob("100-0");
       const newest = pointsOf(sim).slice(-1);
       if (state === "offline") await sim.crash("pve2");
-      fillPool(sim.node("pve1"), 90e9);
+      fillPool(sim.node("pve1"), 110e9);
       await days(sim, 1);
       await set(sim, RESTORE_POINTS, "keep-daily=1");
       await timer(sim);
@@ -204,35 +204,33 @@ test("no point is taken without quorum", () =>
     expect(sim.logged(/snapshot/)).toEqual([]);
   }));
 
-test.each(["pve1", "pve2"])(
-  "when %s is short of space, nothing is taken or deleted, and that alerts",
-  (name) =>
-    withSchedule("keep-daily=2", async (sim) => {
-      await days(sim, 2);
-      const kept = pointsOf(sim);
-      fillPool(sim.node(name), 90e9);
-      await days(sim, 1);
-      const problems = await timer(sim);
-      expect(problems).toMatchObject([{ id: "restore-point-space", level: "danger" }]);
-      expect(problems[0]?.why).toContain(`the ZFS pool rpool on ${name}`);
-      expect(problems[0]?.fix).toContain("tailmox restore 100 --list");
-      expect(JSON.stringify(await sim.run("pve3", (cluster) => readStatus(cluster, 0)))).toContain(
-        "guest 100 gets no more restore points",
-      );
-      fillPool(sim.node(name), 80e9);
-      expect(await timer(sim)).toEqual(problems);
-      expect(pointsOf(sim)).toEqual(kept);
-      freePool(sim.node(name));
-      expect(await timer(sim)).toEqual([]);
-      expect(pointsOf(sim)).toEqual([kept[1] ?? "", expect.any(String)]);
-    }),
+test.each(["pve1", "pve2"])("when %s is short of space, no point is taken, and that alerts", (name) =>
+  withSchedule("keep-daily=2", async (sim) => {
+    await days(sim, 2);
+    const kept = pointsOf(sim);
+    fillPool(sim.node(name), 115e9);
+    await days(sim, 1);
+    const problems = await timer(sim);
+    expect(problems).toMatchObject([{ id: "restore-point-space", level: "danger" }]);
+    expect(problems[0]?.why).toContain(`the ZFS pool rpool on ${name}`);
+    expect(problems[0]?.fix).toContain("tailmox restore 100 --list");
+    expect(JSON.stringify(await sim.run("pve3", (cluster) => readStatus(cluster, 0)))).toContain(
+      "guest 100 gets no more restore points",
+    );
+    fillPool(sim.node(name), 105e9);
+    expect(await timer(sim)).toEqual(problems);
+    expect(pointsOf(sim)).toEqual(kept);
+    freePool(sim.node(name));
+    expect(await timer(sim)).toEqual([]);
+    expect(pointsOf(sim)).toEqual([kept[1] ?? "", expect.any(String)]);
+  }),
 );
 
 test("the space that a snapshot of a thick volume takes at once is counted", () =>
   withSchedule("keep-daily=2", async (sim) => {
     sim.write("100");
     reservations.set(volumeOn(sim.node("pve1"), DISK), 1e9);
-    fillPool(sim.node("pve1"), 100e9 + WRITE_BYTES / 2);
+    fillPool(sim.node("pve1"), 120e9 + WRITE_BYTES / 2);
     expect(await timer(sim)).toMatchObject([{ id: "restore-point-space" }]);
     freePool(sim.node("pve1"), WRITE_BYTES);
     expect(await timer(sim)).toEqual([]);

@@ -54,21 +54,20 @@ test("a guest on ZFS is restored while LVM is broken", () =>
     expect(await sim.run("pve1", restoring("replica"))).toMatchObject({ outcome: "restored" });
   }));
 
-it("points are pruned on both nodes, survive Proxmox's rollback, and stop in a pool that fills up", async (sim) => {
+it("points are pruned on both nodes, survive Proxmox's rollback, and give way in a pool that fills up", async (sim) => {
   const { point } = await addHistory(sim);
   await days(sim, 2);
   await byHand(sim, "rollback", "100", "one");
   await sim.runJob(JOB);
   const kept = named(sim, "pve1", /auto/);
   expect([kept.length, kept.join().includes(point), named(sim, "pve2", /auto/)]).toEqual([4, false, kept]);
-  // A pool that fills quickly would give up the points.
   fillThinPool(sim.node("pve1"), { metadata: 0.899 });
   await sim.wait(300_000);
   fillThinPool(sim.node("pve1"), { metadata: 0.901 });
   skip(sim, DAY_MS);
   const problems = await timer(sim);
   sim.output.push(JSON.stringify(problems));
-  expect([problems, named(sim, "pve1", /auto/)]).toMatchObject([[{ id: "restore-point-space" }], kept]);
+  expect([problems, named(sim, "pve1", /auto/)]).toMatchObject([[{ id: "restore-point-space" }], []]);
 });
 
 it("a point outlasts a live migration that renames the disks, and is pruned in its turn", async (sim) => {
