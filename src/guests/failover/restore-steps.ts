@@ -9,6 +9,7 @@ import type { Cluster } from "../../model/cluster.ts";
 import { readFailovers } from "../../model/records/failover-file.ts";
 import { dueStart } from "../../model/records/failovers.ts";
 import type { RestoreRecord } from "../../model/records/restores.ts";
+import { makeRoomForBackup } from "../../model/versions/backup-room.ts";
 import { discardRestore, isRecordOf, readRestores, restoreDisks } from "../from-backup/restore.ts";
 import { finishLive, isLive, prepareLive } from "../from-backup/restore-live.ts";
 import { formatExpectedTime, type Restore } from "../from-backup/restore-plan.ts";
@@ -69,6 +70,7 @@ export function restoreGuest(
           fix: `check that it runs on ${guest.home}`,
         });
       }
+      await makeRoomForBackup(cluster, node, restore.backup.target);
       // HA would move the guest from node to node meanwhile, and fail to start it on each.
       await takeFromHa(cluster, [guest]);
       if (isLive) await prepareLive(cluster, restore);

@@ -9,6 +9,7 @@ import type { CardReach } from "../../model/guests/reach.ts";
 import type { Left, Placed } from "../../model/placement/assess.ts";
 import type { Adjustment } from "../../model/placement/assessment.ts";
 import { RESTORES_STATE, type RestoreTiming } from "../../model/records/restores.ts";
+import { backupRoomNotes, chooseWithoutPoints, gainOf } from "../../model/versions/backup-room.ts";
 import { type BackupOptions, readBackups } from "../../model/versions/backups.ts";
 import { savedDisks, type TargetOptions, tooLittleSpace } from "../../pve/guests/backup-target.ts";
 import { type Backup, backedUpDisks, type NodeBackups } from "../../pve/guests/backups.ts";
@@ -32,6 +33,9 @@ export interface Restore extends Omit<Wanted, "adjustments" | "cards"> {
   readonly isLive: boolean;
   /** The last restore of this guest from that storage to that node. */
   readonly timing: RestoreTiming | undefined;
+  /** What restore points free for it if it does not fit otherwise, and what the plan says about those that give way. */
+  readonly gain?: number;
+  readonly givingWay?: readonly string[];
 }
 
 /** Like `readBackups`, but a restore that has begun keeps its storage, whose free space it has used up by now. */
@@ -42,7 +46,10 @@ export async function readRestorable(
   options: BackupOptions,
 ): Promise<Map<string, NodeBackups>> {
   if (guests.length === 0) return new Map();
-  const found = await readBackups(nodes, (await cluster.config()).storages, guests, options);
+  const found = await readBackups(nodes, (await cluster.config()).storages, guests, {
+    ...options,
+    choose: (...args) => chooseWithoutPoints(cluster, ...args),
+  });
   const records = (await cluster.state(RESTORES_STATE).read())?.restores ?? [];
   for (const { guest, node, backup: volid, storage, isTest } of records) {
     const own = found.get(node);
@@ -62,6 +69,7 @@ export async function planRestores(
   cluster: Cluster,
   placed: readonly Placed[],
   { mayNotFit }: TargetOptions,
+  isTest: boolean,
 ): Promise<{ readonly restores: Restore[]; readonly left: Left[] }> {
   const wanted = placed.flatMap(({ guest, node, source, adjustments, cards }) =>
     source.kind === "backup" ? { guest, node, backup: source.backup, adjustments, cards } : [],
@@ -78,8 +86,10 @@ export async function planRestores(
     }
     const { storageId, needBytes, freeBytes } = backup.target;
     const takenBytes = taken.get(`${node} ${storageId}`) ?? 0;
-    if (needBytes > freeBytes - takenBytes && !mayNotFit) {
-      left.push({ guest, why: tooLittleSpace(needBytes, freeBytes - takenBytes, storageId, node) });
+    const gain = needBytes > freeBytes - takenBytes ? await gainOf(cluster, node, storageId) : 0;
+    const roomBytes = freeBytes + gain - takenBytes;
+    if (needBytes > roomBytes && !mayNotFit) {
+      left.push({ guest, why: tooLittleSpace(needBytes, roomBytes, storageId, node) });
       continue;
     }
     taken.set(`${node} ${storageId}`, takenBytes + needBytes);
@@ -89,7 +99,8 @@ export async function planRestores(
       (last) => last.guest === guest.id && last.node === node && last.source === backup.storage.id,
     );
     const isLive = canRestoreLive(one, disks) && !(await hasCloudInitDrive(host, one, storageId));
-    restores.push({ guest, node, backup, storageId, disks, isLive, timing });
+    const givingWay = isTest ? [] : await backupRoomNotes(cluster, node, storageId, takenBytes + needBytes);
+    restores.push({ guest, node, backup, storageId, disks, isLive, timing, gain, givingWay });
   }
   return { restores, left };
 }
@@ -151,13 +162,14 @@ export function formatBackup({ backup }: Restore): string {
 
 /** What the user must know about a restore before agreeing. */
 export function restoreRemarks(restore: Restore): string[] {
-  const { guest, node, backup, storageId, disks, isLive } = restore;
+  const { guest, node, backup, storageId, disks, isLive, gain = 0, givingWay = [] } = restore;
   const changed = differingKeys(guest.settings, backup.config.settings);
   const snapshots = snapshotNames(guest);
   const shared = guest.disks.filter(({ isShared }) => isShared);
-  const mayNotFit = "needBytes" in backup.target && backup.target.needBytes > backup.target.freeBytes;
+  const mayNotFit = "needBytes" in backup.target && backup.target.needBytes > backup.target.freeBytes + gain;
   return [
     `the restore takes ${formatExpectedTime(restore)}`,
+    ...givingWay,
     ...(isLive ? ["it runs during the restore, but loses what it writes if the restore fails"] : []),
     ...(changed.length > 0
       ? [`it keeps its present configuration, which differs from the backup's in ${changed.join(", ")}`]

@@ -28,6 +28,7 @@ import { failoverTarget } from "../../model/sites/arguments.ts";
 import type { Absent } from "../../model/sites/layout.ts";
 import type { Sites } from "../../model/sites/sites.ts";
 import { withNewServers } from "../../model/storages/observe.ts";
+import { chooseWithoutPoints } from "../../model/versions/backup-room.ts";
 import { readBackups } from "../../model/versions/backups.ts";
 import { isClone } from "../../model/versions/clone-config.ts";
 import { isReplicated, volumesOf } from "../../pve/guests/config.ts";
@@ -132,7 +133,7 @@ async function readList(
     Promise.all([...reached.keys()].map(readFacts)),
     withHistory ? readHistories(config, guests, hosts) : undefined,
   ]);
-  const assessed = await withBackups({ cluster: facts, guests, nodes }, sites, hosts);
+  const assessed = await withBackups({ cluster: facts, guests, nodes }, sites, hosts, cluster);
   const protections = protectionsOf(assessed);
   const { copies } = replicasOf(logs);
   const queued = [...logs].flatMap(([node, { answers, clockMs }]) =>
@@ -218,6 +219,7 @@ async function withBackups(
   facts: GuestFacts,
   sites: Sites,
   hosts: ReadonlyMap<string, Reader>,
+  reached: Cluster,
 ): Promise<Required<GuestFacts>> {
   const { cluster, guests, nodes } = facts;
   const ofSites = (sites.all.length > 1 ? sites.all : []).flatMap(
@@ -228,6 +230,7 @@ async function withBackups(
   );
   const backups = await readBackups([...hosts.values()], cluster.storages, [...new Set(needingBackup)], {
     onEveryStorage: true,
+    choose: (...args) => chooseWithoutPoints(reached, ...args),
   });
   return { ...facts, backups };
 }

@@ -27,8 +27,9 @@ import {
 } from "../../model/replicas/remembered.ts";
 import { REPLICATE_RATE } from "../../model/settings/keys.ts";
 import { readSettings } from "../../model/settings/settings.ts";
-import { assertCapacity, type SpaceNeed, snapshotNeeds } from "../../model/storages/space.ts";
+import { assertCapacity, findShortage, type SpaceNeed, snapshotNeeds } from "../../model/storages/space.ts";
 import { formatRate, reliableRate } from "../../model/uplinks.ts";
+import { planIntake } from "../../model/versions/intake.ts";
 import { readSetup } from "../../pve/guests/guest.ts";
 import { addressOf, type ClusterConfig } from "../../pve/nodes.ts";
 import { DEFAULT_SCHEDULE, isSameReplica } from "../../pve/replication/jobs.ts";
@@ -110,7 +111,8 @@ export async function findSyncs(
     else skipped.push({ guest, why: summaryOf(error).message });
   }
   throwAll(errors);
-  assertTargetCapacity(
+  await assertTargetCapacity(
+    cluster,
     target,
     planned.map(({ facts }) => facts),
   );
@@ -325,10 +327,18 @@ export function syncNotes(planned: readonly PlannedSync[], toChange = "add --sch
   ];
 }
 
-/** Throws E_COPY_ROOM unless the common target of these guests has space for all of them together. */
-export function assertTargetCapacity(target: string, guests: readonly ReplicaFacts[]): void {
+/** Throws E_COPY_ROOM unless the common target of these guests has space for all of them, once restore points have given way. */
+export async function assertTargetCapacity(
+  cluster: Cluster,
+  target: string,
+  guests: readonly ReplicaFacts[],
+): Promise<void> {
   const needs = guests.flatMap(targetNeeds);
-  assertCapacity(target, new Map(guests.flatMap(({ onTarget }) => [...onTarget])), needs);
+  const usages = new Map(guests.flatMap(({ onTarget }) => [...onTarget]));
+  if (!findShortage(usages, needs)) return;
+  const lacks = await planIntake(cluster, { node: target, purpose: "replica", needs });
+  const doPointsSuffice = lacks.length > 0 && lacks.every(({ decision }) => decision.verdict === "free");
+  if (!doPointsSuffice) assertCapacity(target, usages, needs);
 }
 
 /** A volume without thin provisioning reserves its whole size, in addition to its snapshots. */

@@ -151,7 +151,8 @@ export async function planSeedFrom(cluster: Cluster, mountPoint: string): Promis
       "tailmox replicate shows which guests are waiting for a seed disk",
     );
   }
-  assertTargetCapacity(
+  await assertTargetCapacity(
+    cluster,
     here.name,
     planned.map(({ facts }) => facts),
   );

@@ -15,9 +15,10 @@ import { savedName } from "../../model/disks/names.ts";
 import { editFailovers, readFailovers } from "../../model/records/failover-file.ts";
 import { type FailoverRecord, type FormerState, freeTime, nameOf } from "../../model/records/failovers.ts";
 import { saveConfig } from "../../model/records/saved-configs.ts";
+import { backupRoomNotes, chooseWithoutPoints, makeRoomForBackup } from "../../model/versions/backup-room.ts";
 import { describePoint } from "../../model/versions/choose.ts";
 import type { BackupVersion, DiskVersion, Versions } from "../../model/versions/version.ts";
-import { chooseTarget, readSpace, savedDisks } from "../../pve/guests/backup-target.ts";
+import { chooseTarget, readSpace, type Space, savedDisks } from "../../pve/guests/backup-target.ts";
 import { extractConfig } from "../../pve/guests/backups.ts";
 import { disksOf, isImage, parseGuestConfig } from "../../pve/guests/config.ts";
 import { withSettings } from "../../pve/guests/edit-config.ts";
@@ -48,17 +49,19 @@ export async function planUnpack(cluster: Cluster, point: BackupVersion, found: 
   const mayUseZfs = !present || !hasThinJob(config, id);
   const mayUseThin = !mayUseZfs || (present?.pools.every(isThin) ?? true);
   const poolFor = (storage: string) => datasetIn(config.storages, `${storage}:`)?.slice(0, -1) ?? "";
-  const choose = (isAllowed: (pool: string) => boolean) => {
+  const chooseAmong = (all: readonly Space[] | string, isAllowed: (pool: string) => boolean) => {
     const allowed =
-      typeof spaces === "string"
-        ? spaces
-        : spaces.filter(({ storage }) => poolFor(storage) && isAllowed(poolFor(storage)));
+      typeof all === "string"
+        ? all
+        : all.filter(({ storage }) => poolFor(storage) && isAllowed(poolFor(storage)));
     return chooseTarget({ tool, ...then }, { config: then, bytes: archive.bytes }, name, allowed, {
       hasOverride: false,
     });
   };
-  const onZfs = choose((pool) => mayUseZfs && !isThin(pool));
-  const target = "why" in onZfs ? choose((pool) => (isThin(pool) ? mayUseThin : mayUseZfs)) : onZfs;
+  const choose = (isAllowed: (pool: string) => boolean) =>
+    chooseWithoutPoints(cluster, name, spaces, (all) => chooseAmong(all, isAllowed));
+  const onZfs = await choose((pool) => mayUseZfs && !isThin(pool));
+  const target = "why" in onZfs ? await choose((pool) => (isThin(pool) ? mayUseThin : mayUseZfs)) : onZfs;
   if ("why" in target) {
     const command = tool === "qm" ? `qmrestore ${archive.volid} NEWID` : `pct restore NEWID ${archive.volid}`;
     const wanted = [mayUseZfs && "ZFS", mayUseThin && "LVM-thin"].filter(Boolean).join(" or ");
@@ -90,6 +93,7 @@ export async function planUnpack(cluster: Cluster, point: BackupVersion, found: 
       for (const partial of (await readFailovers(here)).filter(isPartial))
         for (const { dataset } of await driver.listSaved([node], partial))
           await driver.delete(cluster, [{ node: name, volume: dataset }]);
+      await makeRoomForBackup(cluster, name, target);
       const backup = { ...archive, config: then, target };
       const disks = new Map(slots.map((slot) => [slot, slot]));
       const restore = {
@@ -143,6 +147,7 @@ export async function planUnpack(cluster: Cluster, point: BackupVersion, found: 
     steps: [step],
     losses: [
       "No guest is affected. The result is listed as a saved state, and a second plan shows what is done with it.",
+      ...(await backupRoomNotes(cluster, name, target.storageId, target.needBytes)),
     ],
   };
 }

@@ -104,7 +104,11 @@ export async function testFailovers(
   const others = [...config.members.keys()].filter((name) => !lost.includes(name));
   const remaining = (await Promise.all(others.map((name) => cluster.node(name).catch(() => [])))).flat();
   const { placed, left, testable: clonable } = await planTests(cluster, lost, remaining, chosen, options);
-  const { fitting: testable, notes } = await withRoom(cluster, clonable);
+  const { fitting: testable, notes } = await withRoom(
+    cluster,
+    clonable,
+    options.acceptRisks.includes("disk-space"),
+  );
   phase[left.length > 0 ? "warn" : "ok"](`${testable.length} to test`);
   ui.progress.note(
     ...formatCandidates({ placed: testable, left, byHa: [], routers, unchosen: skippedGuests(options, own) }),

@@ -55,13 +55,13 @@ export function assertCapacity(
 }
 
 /**
- * Finds a storage's dataset that lacks space for these needs and a margin. By default, 5 % or 10 GB must stay free,
- * because a full pool stops its guests.
+ * Finds a storage's dataset that lacks space for these needs and a margin. By default, the margin is what a pool
+ * keeps for its guests.
  */
 export function findShortage(usages: Usages, needs: readonly SpaceNeed[], marginBytes?: number) {
   for (const parent of new Set(needs.map(({ dataset }) => dirname(dataset)))) {
     const { used = 0, available = 0 } = usages.get(parent) ?? {};
-    const margin = marginBytes ?? Math.min(10e9, 0.05 * (used + available));
+    const margin = marginBytes ?? -roomBefore({ freeBytes: 0, totalBytes: used + available }, "guests");
     const missing = neededIn(parent, needs) + margin - available;
     if (missing > 0) return { parent, available, missing };
   }

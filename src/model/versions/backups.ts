@@ -6,7 +6,7 @@ import type { Reader } from "../../host/host.ts";
 import { mapPerNode } from "../../host/limit.ts";
 import type { Section } from "../../pve/files/section-file.ts";
 import type { TargetOptions } from "../../pve/guests/backup-target.ts";
-import { chooseTarget, readSpace } from "../../pve/guests/backup-target.ts";
+import { chooseTarget, type RestoreTarget, readSpace, type Space } from "../../pve/guests/backup-target.ts";
 import type { Backup, NodeBackups } from "../../pve/guests/backups.ts";
 import { extractConfig, listBackups } from "../../pve/guests/backups.ts";
 import type { GuestConfig } from "../../pve/guests/config.ts";
@@ -65,6 +65,12 @@ export async function readBackupVersions(cluster: Cluster, { nodes, guests, conf
 export interface BackupOptions extends TargetOptions {
   /** For an outage that is only supposed, and that may take the storage of the newest backup along. */
   readonly onEveryStorage?: boolean;
+  /** Such as `chooseWithoutPoints`, which may measure a pool. The default goes by what is free now. */
+  readonly choose?: (
+    node: string,
+    spaces: readonly Space[] | string,
+    among: (some: readonly Space[] | string) => RestoreTarget,
+  ) => Promise<RestoreTarget>;
 }
 
 /** Reading a backup's configuration starts a large Perl program, so only this many are tried for a guest. */
@@ -105,7 +111,9 @@ export async function readBackups(
         const config = (await configs.get(backup)) ?? "failed its verification";
         if (typeof config !== "string" && isSameGuest(guest, config)) {
           spaces ??= readSpace(host);
-          const target = chooseTarget(guest, { bytes, config }, node, await spaces, options);
+          const among = (some: readonly Space[] | string) =>
+            chooseTarget(guest, { bytes, config }, node, some, options);
+          const target = (await options.choose?.(node, await spaces, among)) ?? among(await spaces);
           return [{ volid, storage, timeMs, bytes, isPbs, config, target }];
         }
         const why = typeof config === "string" ? config : "belongs to another guest that had the same VMID";

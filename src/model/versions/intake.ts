@@ -3,7 +3,7 @@
 import { dirname } from "node:path/posix";
 import { UserError } from "../../errors.ts";
 import { counted, size, utcTime } from "../../format.ts";
-import { type PoolSpace, SNAPSHOT_BYTES } from "../../storage/pool.ts";
+import { type PoolSpace, SNAPSHOT_BYTES, type Usages } from "../../storage/pool.ts";
 import { isThin, poolOf } from "../../storage/volume-names.ts";
 import type { Cluster } from "../cluster.ts";
 import { driver } from "../disks/disks.ts";
@@ -13,7 +13,7 @@ import { readThin, type ThinNode } from "../disks/thin/pools.ts";
 import { assertPlanned, makeRoom, planRoom } from "../disks/thin/room.ts";
 import { formatSavedData, nameOf } from "../records/failovers.ts";
 import { deletionCommand } from "../records/saved-space.ts";
-import type { Decision, Holding, Purpose, Shortage } from "../space/decide.ts";
+import { type Decision, type Holding, type Purpose, type Shortage, shortageOf } from "../space/decide.ts";
 import { percentOf } from "../space/limits.ts";
 import { freeUpAdvice, poolTitle, RoomError, type SpaceNeed } from "../storages/space.ts";
 import { readSavedSpace } from "./cost.ts";
@@ -21,7 +21,7 @@ import { readVersions } from "./list.ts";
 
 export interface Intake {
   readonly node: string;
-  readonly purpose: Extract<Purpose, "command" | "rescue" | "test">;
+  readonly purpose: Extract<Purpose, "command" | "rescue" | "test" | "replica">;
   /** What is freed before the rest arrives counts as a negative need. */
   readonly needs: readonly SpaceNeed[];
   /** The GUIDs of the snapshots that the command uses. */
@@ -66,6 +66,35 @@ function onThin({ needs, purpose, spared = [] }: Intake, thin: ThinNode) {
   return [needs.filter(({ dataset }) => isThin(dataset)), claim, thin] as const;
 }
 
+/** What the restore points in a volume's pool would free together. Measuring may take a while, so ask only a short pool. */
+export async function freedByPoints(cluster: Cluster, node: string, dataset: string): Promise<number> {
+  // No pool has that much, so the decision says what is still missing when everything has given way.
+  const claim = { purpose: "replica", bytes: 1e15 } as const;
+  const [lack] = await planIntake(cluster, { node, ...claim, needs: [{ dataset, bytes: claim.bytes }] });
+  const before = lack && shortageOf(lack.pool, claim);
+  return before ? Math.max(0, before.missingBytes - lack.decision.shortage.missingBytes) : 0;
+}
+
+/** The usages once the restore points in the pools of these needs have given way. `known` remembers what was measured. */
+export async function withoutPoints(
+  cluster: Cluster,
+  node: string,
+  usages: Usages,
+  needs: readonly SpaceNeed[],
+  known = new Map<string, number>(),
+): Promise<Usages> {
+  const after = new Map(usages);
+  for (const [pool, own] of Map.groupBy(needs, ({ dataset }) => poolOf(dataset))) {
+    const freed = known.get(pool) ?? (await freedByPoints(cluster, node, own[0]?.dataset ?? pool));
+    known.set(pool, freed);
+    for (const name of new Set([pool, ...own.map(({ dataset }) => dirname(dataset))])) {
+      const usage = usages.get(name);
+      if (usage) after.set(name, { ...usage, used: usage.used - freed, available: usage.available + freed });
+    }
+  }
+  return after;
+}
+
 /** What a refusal says besides the figures. */
 export interface Wording {
   /** It completes "lacks 2 GB for". */
@@ -79,29 +108,38 @@ export interface Wording {
 /** Returns what the plan has to say about the points that give way. Throws E_COPY_ROOM if that would not be enough. */
 export async function assertIntake(cluster: Cluster, intake: Intake, wording: Wording): Promise<string[]> {
   const lacks = await planIntake(cluster, intake);
-  await refuseWaiting(cluster, intake.node, lacks, wording);
+  await refuseWaiting(cluster, intake, lacks, wording);
   return formatGivingWay(intake.node, lacks);
 }
 
 /** Checks again, and deletes the points that give way. Throws E_COPY_ROOM. */
 export async function makeIntake(cluster: Cluster, intake: Intake, wording: Wording): Promise<void> {
   const lacks = await planIntake(cluster, intake);
-  await refuseWaiting(cluster, intake.node, lacks, wording);
+  await refuseWaiting(cluster, intake, lacks, wording);
   if (lacks.some(({ pool }) => !isThin(pool.name)))
-    await refuseWaiting(cluster, intake.node, await driver.makeRoom(cluster, onZfs(intake)), wording);
+    await refuseWaiting(cluster, intake, await driver.makeRoom(cluster, onZfs(intake)), wording);
   if (!lacks.some(({ pool }) => isThin(pool.name))) return;
   const node = await cluster.node(intake.node);
   await makeRoom(node, ...onThin(intake, await readThin(node)));
 }
 
-async function refuseWaiting(cluster: Cluster, node: string, lacks: readonly Lack[], wording: Wording) {
+async function refuseWaiting(
+  cluster: Cluster,
+  { node, purpose }: Intake,
+  lacks: readonly Lack[],
+  wording: Wording,
+) {
   const lack = lacks.find(({ decision }) => decision.verdict === "wait");
   if (!lack) return;
   const { pool, decision } = lack;
   const { of, level, missingBytes }: Shortage = decision.shortage;
   const lacking = of === "data" ? `lacks ${size(missingBytes)}` : "has too little metadata left";
+  const points =
+    purpose === "test"
+      ? "No restore point gives way to a test"
+      : "Giving up restore points would not be enough";
   throw new RoomError({ node, pool: pool.name }, `${poolTitle(node, pool)} ${lacking} for ${wording.what}`, {
-    likely: `a full pool stops its guests, so this must stay below ${percentOf(level, pool.totalBytes)} %. Giving up restore points would not be enough`,
+    likely: `a full pool stops its guests, so this must stay below ${percentOf(level, pool.totalBytes)} %. ${points}`,
     fix: await waysOn(cluster, node, pool.name, wording, missingBytes || undefined),
   });
 }

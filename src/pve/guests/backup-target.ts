@@ -33,7 +33,7 @@ const spaceJson = z.object({
   shared: z.coerce.number().default(0),
   avail: z.coerce.number().default(0),
 });
-type Space = z.output<typeof spaceJson>;
+export type Space = z.output<typeof spaceJson>;
 
 /** The node's storages with their free space, or the reason why they could not be read. */
 export function readSpace(node: Reader): Promise<Space[] | string> {

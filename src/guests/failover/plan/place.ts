@@ -154,7 +154,12 @@ export async function planStarts(
   const backups = await readRestorable(cluster, remaining, unreplicated, target);
   const allowed = placeAllowed(survey, guests, allowances, fixed, backups);
   const { placed, left } = survey.supposed ? allowed : holdForServers(survey, backups, allowed);
-  const { restores, left: tooLarge } = await planRestores(cluster, placed, target);
+  const { restores, left: tooLarge } = await planRestores(
+    cluster,
+    placed,
+    target,
+    survey.supposed !== undefined,
+  );
   const planned = (await withBackupGaps(cluster, remaining, survey.facts, placed))
     .filter((one) => !tooLarge.some(({ guest }) => guest === one.guest))
     .map((one) => {

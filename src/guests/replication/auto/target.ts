@@ -1,6 +1,7 @@
 /** What a node can still take, once everything that is on its way there has arrived. */
 
 import { dirname } from "node:path/posix";
+import { UserError } from "../../../errors.ts";
 import type { Cluster } from "../../../model/cluster.ts";
 import { withReplicas } from "../../../model/disks/probed.ts";
 import type { ReplicaFacts } from "../../../model/disks/replicas.ts";
@@ -10,6 +11,7 @@ import { type NodeFacts, readNodeFacts } from "../../../model/placement/node-fac
 import type { InitialSync } from "../../../model/records/initial-syncs.ts";
 import { onlineNode } from "../../../model/splits/online.ts";
 import { type FillLimit, roomAfter, type SpaceNeed, wouldGetFull } from "../../../model/storages/space.ts";
+import { withoutPoints } from "../../../model/versions/intake.ts";
 import { parseSections } from "../../../pve/files/section-file.ts";
 import { isSet } from "../../../pve/guests/config.ts";
 import type { GuestSetup } from "../../../pve/guests/guest.ts";
@@ -24,6 +26,7 @@ import type { ClusterView } from "./survey.ts";
 /** Each fact is read once, and only when a guest has passed the cheaper checks. The messages name no varying figures. */
 export class Target {
   private readonly added: SpaceNeed[] = [];
+  private readonly points = new Map<string, number>();
   private readonly homes = new Map<string, NodeFacts>();
   private queued: Promise<InitialSync[]> | undefined;
   private offer: ReturnType<Target["readOffer"]> | undefined;
@@ -42,6 +45,19 @@ export class Target {
   async assertRoom(all: readonly ReplicaFacts[], limit: FillLimit): Promise<number> {
     const own = all.flatMap(targetNeeds);
     const datasets = all[0]?.onTarget ?? new Map();
+    try {
+      return await this.roomIn(datasets, own, limit);
+    } catch (error) {
+      if (!(error instanceof UserError && error.code === "E_COPY_ROOM")) throw error;
+      // Restore points keep a healthy pool above that level, and they give way to a replica.
+      const after = await withoutPoints(this.cluster, this.name, datasets, own, this.points).catch(
+        () => datasets,
+      );
+      return this.roomIn(after, own, limit);
+    }
+  }
+
+  private async roomIn(datasets: Usages, own: readonly SpaceNeed[], limit: FillLimit): Promise<number> {
     const planned = [...own, ...this.added, ...this.claimed(datasets)];
     const leftAfter = (needs: readonly SpaceNeed[]) =>
       Math.min(...own.map(({ dataset }) => this.leftIn(dirname(dataset), datasets, needs, limit)));

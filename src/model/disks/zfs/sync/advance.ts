@@ -21,6 +21,7 @@ import type { Cluster } from "../../../cluster.ts";
 import type { InitialSync } from "../../../records/initial-syncs.ts";
 import { assertCapacity, assertSourceRoom, snapshotNeeds } from "../../../storages/space.ts";
 import { bytesOf, noteProgress, type SyncControl, UNDO_SYNC, union } from "../../replicas.ts";
+import { makeRoom, planRoom } from "../room.ts";
 import { sendStream } from "../send.ts";
 import { type Disk, readZfsReplica, type ZfsReplica } from "./facts.ts";
 import { assertNoLeftovers, assertOnlyReplicas, assertStaysEncrypted, missingTemplates } from "./refusals.ts";
@@ -132,7 +133,7 @@ async function perform(
       for (const disk of action.disks) await takeSnapshot(facts, disk);
       return;
     case "send":
-      return send(facts, sync, action, control);
+      return send({ ...facts, onTarget: await withRoom(cluster, facts, action) }, sync, action, control);
     case "prepare job":
       for (const { replica } of facts.disks) await target.zfs.discardPartial(replica);
       // The new job is disabled, so that it does not run before its base snapshot has the right name.
@@ -141,6 +142,20 @@ async function perform(
       sync.stage = "handing over";
       sync.leftBytes = 0;
   }
+}
+
+/** Restore points give way to a stream. Returns what the target has then, by which `send` decides whether it fits. */
+async function withRoom(
+  cluster: Cluster,
+  { target, onTarget }: ZfsReplica,
+  { stream, laterBytes }: Action & { readonly kind: "send" },
+) {
+  const needs = [{ dataset: stream.dataset, bytes: stream.bytes + laterBytes }];
+  const request = { node: target.name, purpose: "replica", needs } as const;
+  const [short] = await planRoom(cluster, request);
+  if (short?.decision.verdict !== "free") return onTarget;
+  await makeRoom(cluster, request);
+  return new Map([...onTarget, ...(await target.zfs.datasets([stream.dataset]))]);
 }
 
 function noTemplate(template: string, { target }: InitialSync): UserError {
