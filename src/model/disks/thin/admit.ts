@@ -40,10 +40,11 @@ export async function assertWorthTrying(
   const { guest, source, target } = pair;
   const { waiting, changes } = await openRecord(pair, job);
   const origins = source.store.lvs.filter(({ name }) => volumes.includes(name)).map(markOf);
-  if (!waiting || !target.replica || waiting.origins !== origins.join("+")) return;
+  if (!waiting || waiting.origins !== origins.join("+")) return;
   if (Math.abs(clock.now() - waiting.measuredMs) >= MEASURED_MS) return;
   const kept = waiting.isGuarded ? changes.kept : undefined;
-  const claim = { purpose: kept ? "unusual sync" : "sync", guest: guest.id } as const;
+  const purpose = !target.replica ? "replica" : kept ? "unusual sync" : "sync";
+  const claim = { purpose, guest: guest.id } as const;
   const plans = await planRoom(target.node, waiting.needs, claim, target.store);
   try {
     assertPlanned(target.node.name, plans);
@@ -82,7 +83,9 @@ export async function sendSync(
     if (isSent) await write({ changes: judgement?.after ?? changes, waiting: undefined });
     return isSent;
   } catch (error) {
-    if (!(error instanceof UserError && error.code === "E_COPY_ROOM") || !target.replica) throw error;
+    // A job also waits without a replica, which a full pool may have given up. An initial sync keeps its snapshot.
+    const isInitial = !target.replica && job === undefined;
+    if (!(error instanceof UserError && error.code === "E_COPY_ROOM") || isInitial) throw error;
     const now = await readPair(cluster, { guest: guest.id, target: target.node.name });
     const isGuarded = judgement?.isGuarded ?? false;
     if (!(error instanceof RoomError)) needs = moreThanFitted(now, needs);

@@ -188,6 +188,7 @@ export function syncWaits(
   bytes: number,
   kept: SyncChanges["kept"],
 ): RoomError {
+  if (!target.replica) return shortage;
   const [id, node] = [guest.id, target.node.name];
   const replace = `replace the replica, which leaves guest ${id} without one until all of it has been sent again: tailmox replicate --remove ${id} ${node}; tailmox replicate ${id} ${node}`;
   if (!kept)
