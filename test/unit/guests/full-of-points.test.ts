@@ -1,5 +1,13 @@
 import { expect, test } from "bun:test";
-import { addLivedInGuest, fillOfPool, livedInPair, overwrite, passDays, peakFill, setPoolSize } from "../../sim/churn.ts";
+import {
+  addLivedInGuest,
+  fillOfPool,
+  livedInPair,
+  overwrite,
+  passDays,
+  peakFill,
+  setPoolSize,
+} from "../../sim/churn.ts";
 import { untilIdle } from "../../sim/days.ts";
 import { addBackupStorage, backUp } from "../../sim/programs/backups.ts";
 import type { Simulator } from "../../sim/simulator.ts";

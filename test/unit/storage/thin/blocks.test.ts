@@ -108,7 +108,9 @@ test("a copy needs no room for chunks that were rewritten with the same contents
   const needed = async (name: string) => (await pool.run("needed", `pve/${name}`, "pve/old")).stdout;
   const unmatched = async (name: string) => {
     const sums = outputOf(pool.end("sums", "pve/copy", "0"));
-    return Buffer.concat(await Array.fromAsync(outputOf(pool.end("unmatched", `pve/${name}`), sums))).toString();
+    return Buffer.concat(
+      await Array.fromAsync(outputOf(pool.end("unmatched", `pve/${name}`), sums)),
+    ).toString();
   };
   // The range of zeros begins and ends within a chunk.
   expect([await needed("old"), await needed("new")]).toEqual(["0\n", `${5 * CHUNK}\n`]);
