@@ -5,11 +5,16 @@ import { timeStamp } from "../format.ts";
 import { measureSavedData } from "../guests/restore/saved-space.ts";
 import { readDuties, retentionIn } from "../guests/restore/scheduled/duties.ts";
 import { expire, listExpired, mayExpire } from "../guests/restore/scheduled/expiry.ts";
-import { needsPoint, type PointGuest, readAgain, volumesToTake } from "../guests/restore/scheduled/guests.ts";
+import {
+  needsPoint,
+  type PointGuest,
+  readAgain,
+  readGuests,
+  volumesToTake,
+} from "../guests/restore/scheduled/guests.ts";
 import { guestObstacle, IS_BUSY, lackOfSpace, lacks } from "../guests/restore/scheduled/obstacles.ts";
 import { deleteUnusedConfigs, prune } from "../guests/restore/scheduled/prune.ts";
 import { repair } from "../guests/restore/scheduled/repair.ts";
-import { keepSpace } from "../guests/restore/scheduled/space.ts";
 import { POINT_RETRIES } from "../guests/restore/scheduled/troubles.ts";
 import { clock } from "../host/clock.ts";
 import { waitFor } from "../host/run.ts";
@@ -23,7 +28,7 @@ import { deleteSavedConfig, readSavedConfig, saveConfig } from "../model/records
 import { readSettings } from "../model/settings/settings.ts";
 import { hasCurrentFiles, untilMembershipChanges } from "../model/splits/current-files.ts";
 import { RoomError } from "../model/storages/space.ts";
-import { settingsToStore } from "../model/versions/config-at.ts";
+import { settingsToStore } from "../pve/guests/snapshots.ts";
 
 /** The command that has chosen the setting is still running when the unit starts. */
 const COMMAND_MS = 60_000;
@@ -42,7 +47,10 @@ export async function runScheduledPoints(unguarded: Cluster): Promise<void> {
   const isQuiet = await waitFor(COMMAND_MS, 5_000, async () => (await nodeObstacle(cluster)) === undefined);
   // This comes before the retention, which would delete a point that has yet to be kept.
   if (isQuiet) {
-    const failure = await obstacleOf(() => keepSpace(cluster, node, duties.retention));
+    const read = async () => readGuests(await cluster.config(), node, cluster.here);
+    const failure = await obstacleOf(() =>
+      driver.keepUp(cluster, node, read, duties.retention !== undefined),
+    );
     if (failure) console.log(`The space on ZFS could not be looked after: ${reasonOf(failure)}`);
   }
   if (duties.due.length + duties.untidy.length + duties.expired.length === 0) return;

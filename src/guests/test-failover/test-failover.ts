@@ -23,7 +23,6 @@ import { allowIdMap } from "../../model/replicas/id-maps.ts";
 import { findVersion } from "../../model/versions/choose.ts";
 import { cloneVersion, cloneVolumes } from "../../model/versions/clone.ts";
 import { cloneConfig, isClone, ownDisks, testGuestOf } from "../../model/versions/clone-config.ts";
-import { settingsAt } from "../../model/versions/config-at.ts";
 import { readGuestNumbers } from "../../pve/files/pve-files.ts";
 import { editPveFile } from "../../pve/files/write.ts";
 import {
@@ -35,6 +34,7 @@ import {
 } from "../../pve/guests/config.ts";
 import { configPath, type GuestSetup, readSetup } from "../../pve/guests/guest.ts";
 import { stopInstance } from "../../pve/guests/instance.ts";
+import { settingsAt } from "../../pve/guests/snapshots.ts";
 import { datasetIn, datasetsIn } from "../../pve/guests/storage.ts";
 import { addressOf, type ClusterConfig, type PveNode, readClusterConfig } from "../../pve/nodes.ts";
 import { isKnownKey } from "../../pve/traits/config-keys.ts";

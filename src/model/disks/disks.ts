@@ -30,6 +30,7 @@ import { onlyOnZfs, zfsDriver as zfs } from "./zfs/driver.ts";
 import { rebaseReplicas, updateReplica } from "./zfs/exchange.ts";
 
 export { zfsSamplesPart } from "./zfs/sample.ts";
+export type { Run } from "./zfs/upkeep/runs.ts";
 
 const DRIVERS = { zfs, thin };
 

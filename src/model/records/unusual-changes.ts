@@ -1,4 +1,4 @@
-/** What tailmox knows about the changes of guests on ZFS (src/guests/restore/scheduled/unusual.ts). */
+/** What tailmox knows about the changes of guests on ZFS (src/model/disks/zfs/upkeep/unusual.ts). */
 
 import { z } from "zod";
 import type { StateFile } from "../../host/state-file.ts";

@@ -36,7 +36,7 @@ export function usualOf(daily: readonly number[]): number | undefined {
 }
 
 /** Whether an unusual change has to wait, rather than displace a kept version. */
-export function isLarge({ bytes }: Change | Pick<Change, "bytes">, { totalBytes }: Capacity): boolean {
+export function isLarge({ bytes }: Pick<Change, "bytes">, { totalBytes }: Capacity): boolean {
   return bytes > LARGE_SHARE * totalBytes;
 }
 

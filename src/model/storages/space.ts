@@ -147,8 +147,3 @@ export function sourceIsFull(node: string, needs: readonly SpaceNeed[]): UserErr
     fix: (thick && makeThin) + freeUpAdvice(node),
   });
 }
-
-/** Whether scheduled work has to leave a pool alone, if it would take that much more. */
-export function isLow(space: PoolSpace, bytes = 0): boolean {
-  return !["ok", "filling"].includes(fillOf({ ...space, freeBytes: space.freeBytes - bytes }));
-}

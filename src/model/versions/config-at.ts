@@ -3,7 +3,6 @@
 import {
   allVolumesOf,
   type GuestVolume,
-  hibernationKeys,
   isReplicated,
   networkCardsOf,
   parseGuestConfig,
@@ -12,24 +11,10 @@ import {
   withProperty,
 } from "../../pve/guests/config.ts";
 import { withOnlySettings, withSettings } from "../../pve/guests/edit-config.ts";
+import { settingsAt, settingsToStore } from "../../pve/guests/snapshots.ts";
 import { metaWithUidOf, withMeta } from "../../pve/guests/uid.ts";
 import { keyIs } from "../../pve/traits/config-keys.ts";
 import { withChanges } from "../records/adjustments.ts";
-
-/** The settings at a snapshot, or the current ones, without what describes a moment and not the guest. */
-export function settingsAt(text: string, snapshot: string | undefined): Map<string, string> {
-  const config = parseGuestConfig(text);
-  const settings = new Map(snapshot === undefined ? config.settings : config.sections.get(snapshot));
-  // A restore starts the guest from its disks, so it has no use for saved memory.
-  for (const key of [...hibernationKeys({ settings }), "snaptime", "snapstate"]) settings.delete(key);
-  return snapshot === undefined ? settings : settings.set("parent", snapshot);
-}
-
-/** What is stored with a scheduled point. Like a Proxmox snapshot, it has no unused disks. */
-export function settingsToStore(text: string): string {
-  const settings = settingsAt(text, undefined);
-  return withSettings("", new Map([...settings].filter(([key]) => !/^(?:parent|unused\d+)$/.test(key))));
-}
 
 /**
  * A configuration with the settings of a scheduled point, and with the snapshots of the later configuration `text`.

@@ -12,7 +12,7 @@ import {
 } from "../../pve/guests/config.ts";
 import { configPath, type GuestSetup, readSetup } from "../../pve/guests/guest.ts";
 import { isSameGuest } from "../../pve/guests/identity.ts";
-import { snapshotsIn } from "../../pve/guests/snapshots.ts";
+import { settingsAt, snapshotsIn } from "../../pve/guests/snapshots.ts";
 import { datasetIn, isThinGuest, ownerOfVolume } from "../../pve/guests/storage.ts";
 import { guestOfDisk, isSaved, isThin } from "../../storage/volume-names.ts";
 import type { Cluster } from "../cluster.ts";
@@ -20,7 +20,6 @@ import { driver } from "../disks/disks.ts";
 import { type Copy, type DiskSnapshot, type ListedVolume, pointOf } from "../disks/driver.ts";
 import { hasIndependentSnapshots, savedName, volumeOf } from "../disks/names.ts";
 import type { Volume } from "../disks/volume.ts";
-import { inForce, readKept } from "../disks/zfs/kept.ts";
 import { readFailovers } from "../records/failover-file.ts";
 import {
   isOfOutage,
@@ -34,7 +33,7 @@ import {
 import { listPointConfigs, readSavedConfig } from "../records/saved-configs.ts";
 import type { KeptPoint } from "../records/unusual-changes.ts";
 import { readBackupVersions } from "./backups.ts";
-import { settingsAt, withStoredSettings } from "./config-at.ts";
+import { withStoredSettings } from "./config-at.ts";
 import type { DiskVersion, SnapshotVersion, Version, VersionDisk, Versions } from "./version.ts";
 
 interface Seen extends Pick<Versions, "nodes" | "config"> {
@@ -87,7 +86,7 @@ export async function readVersions(
   for (const one of await listPointConfigs(here))
     if (ids.includes(one.guest)) stored.set(`${one.guest} ${one.point}`, await readSavedConfig(here, one));
   // A failover must not depend on this record. The part that writes it reports it if it is damaged.
-  const kept = await readKept(cluster).catch(() => new Map<string, KeptPoint>());
+  const kept = await driver.readKept(cluster).catch(() => new Map<string, KeptPoint>());
   const seen: Seen = { stored, kept, config, nodes: inventory.nodes };
   const found = ids.map(async (id) => {
     const guest = guests.get(id);
@@ -261,7 +260,7 @@ function isLeaving(
   const copies = disks.flatMap((disk) => disk.copies);
   if (stored.has(`${id} ${name}`) && copies.some(({ volume }) => hasIndependentSnapshots(volume)))
     return false;
-  if (kept.get(id)?.isGivenUp && inForce(kept.get(id))?.point === name) return false;
+  if (kept.get(id)?.isGivenUp && kept.get(id)?.point === name) return false;
   const hasDisks = copies.some(({ volume }) => nodes.get(home)?.has(volume));
   return section === undefined && hasDisks && !copies.some(({ node }) => node === home);
 }

@@ -12,6 +12,7 @@ import { type GuestConfig, parseGuestConfig, snapshotNames } from "../../pve/gue
 import { withNewGeneration } from "../../pve/guests/generation.ts";
 import { configPath, type GuestSetup } from "../../pve/guests/guest.ts";
 import { mergeSnapshots } from "../../pve/guests/merge-snapshots.ts";
+import { settingsAt } from "../../pve/guests/snapshots.ts";
 import { datasetIn, isThinGuest, otherPoolsOf } from "../../pve/guests/storage.ts";
 import { withStoragesOf } from "../../pve/guests/storage-on-node.ts";
 import type { ClusterConfig, PveNode } from "../../pve/nodes.ts";
@@ -26,7 +27,7 @@ import { hasSavedData, isOpen, nameOf } from "../records/failovers.ts";
 import { readSavedConfig, saveConfig } from "../records/saved-configs.ts";
 import type { RestoreSwitch } from "../records/switches.ts";
 import { type DataSwitch, switchFailure, undoCommand, unswitchedOf } from "../records/switches.ts";
-import { configAt, settingsAt, withLock, withoutVolumes, withStoredSettings } from "./config-at.ts";
+import { configAt, withLock, withoutVolumes, withStoredSettings } from "./config-at.ts";
 import { replicaName } from "./list.ts";
 import { findCorrections, readReplicas, withCorrections } from "./outdated.ts";
 import { readAdjustedKeys, untouchedKeys } from "./untouched.ts";

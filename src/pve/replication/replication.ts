@@ -254,6 +254,9 @@ function migrationLock(guest: string): string {
   return `${LOCKS}/pve-migrate-${guest}`;
 }
 
+/** Most replication runs end within this time. */
+export const REPLICATION_S = 30;
+
 /** The text of REPLICATION_STATE, which may lack the other guests. */
 async function readStates(source: Reader, guest: string): Promise<string> {
   return (

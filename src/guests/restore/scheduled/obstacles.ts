@@ -5,10 +5,10 @@ import type { Cluster } from "../../../model/cluster.ts";
 import { driver } from "../../../model/disks/disks.ts";
 import { replicatedVolumes } from "../../../model/disks/names.ts";
 import { planRoom } from "../../../model/disks/thin/room.ts";
-import { REPLICATION_S } from "../../../model/disks/zfs/room.ts";
 import { poolTitle, snapshotNeeds } from "../../../model/storages/space.ts";
 import type { GuestSetup } from "../../../pve/guests/guest.ts";
 import { jobsOf } from "../../../pve/replication/jobs.ts";
+import { REPLICATION_S } from "../../../pve/replication/replication.ts";
 import type { PoolSpace } from "../../../storage/pool.ts";
 import { isThin } from "../../../storage/volume-names.ts";
 

@@ -1,7 +1,7 @@
 /**
  * Scheduled restore points, which are snapshots that Proxmox does not list. Each node looks after its own guests in
  * src/services/restore-points.ts, which this part starts. That finishes failed deletions of snapshots (repair.ts), takes
- * the points that are due, deletes those that are no longer kept (prune.ts), keeps room on ZFS (space.ts), and deletes
+ * the points that are due, deletes those that are no longer kept (prune.ts), keeps room on ZFS, and deletes
  * the expired disks of deleted guests (expiry.ts).
  */
 
@@ -30,8 +30,7 @@ import { wantsPoints, whyNoPoints } from "./eligible.ts";
 import { describeExpired, listExpired } from "./expiry.ts";
 import { readGuests } from "./guests.ts";
 import { LENGTHS, surplusOf } from "./retention.ts";
-import { readSpaceDuty } from "./space.ts";
-import { adviceOn, problemOf } from "./troubles.ts";
+import { adviceOn, problemOf, readSpaceDuty } from "./troubles.ts";
 
 export const POINTS_JOB: ScheduledUnit = {
   unit: POINTS_UNIT,

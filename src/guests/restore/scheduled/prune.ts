@@ -7,7 +7,6 @@ import type { Cluster } from "../../../model/cluster.ts";
 import { driver } from "../../../model/disks/disks.ts";
 import { pointOf } from "../../../model/disks/driver.ts";
 import { hasIndependentSnapshots } from "../../../model/disks/names.ts";
-import { inForce, readKept } from "../../../model/disks/zfs/kept.ts";
 import { nodeObstacle } from "../../../model/parts/runner.ts";
 import { readFailovers } from "../../../model/records/failover-file.ts";
 import { isOpen } from "../../../model/records/failovers.ts";
@@ -77,7 +76,7 @@ function unwantedOf(guest: PointGuest, retention: Retention | undefined): Schedu
 /** What can be deleted now. It asks no other node while there is no candidate. */
 export async function findPrunable(cluster: Cluster, guest: PointGuest, retention: Retention | undefined) {
   const unwanted = unwantedOf(guest, retention);
-  const kept = unwanted.length > 0 ? inForce((await readKept(cluster)).get(guest.id)) : undefined;
+  const kept = unwanted.length > 0 ? (await driver.readKept(cluster)).get(guest.id) : undefined;
   const points = unwanted.filter(({ name }) => name !== kept?.point);
   return withoutNeeded(cluster, guest, points, retention && totalOf(retention));
 }

@@ -1,7 +1,10 @@
 /** The unit records what it could not do, and the part turns that into findings and alerts. */
 
+import { reasonOf, UserError } from "../../../errors.ts";
 import { counted, utcTime } from "../../../format.ts";
 import { clock } from "../../../host/clock.ts";
+import type { Cluster } from "../../../model/cluster.ts";
+import { driver, type Run } from "../../../model/disks/disks.ts";
 import { pointOf } from "../../../model/disks/driver.ts";
 import type { Retries } from "../../../model/parts/runner.ts";
 import type { Problem } from "../../../model/problem.ts";
@@ -13,7 +16,6 @@ import { NO_POINTS_TAG } from "../../../pve/guests/snapshots.ts";
 import { wantsPoints, whyBlocked, whyNoPoints } from "./eligible.ts";
 import type { PointGuest } from "./guests.ts";
 import { LENGTHS } from "./retention.ts";
-import type { Run } from "./runs.ts";
 
 /** Each attempt writes to /etc/pve, or adds a failed task to Proxmox's list. */
 export const POINT_RETRIES: Retries = { file: POINTS_STATE, pauseMs: () => 30 * 60_000 };
@@ -68,8 +70,32 @@ export function problemOf(
     : problem("restore-point-late", `the restore point of guest ${subject} is more than one ${noun} late`);
 }
 
+/** It only reads. A pool or a record that cannot be read is reported, and costs no guest its points or its repair. */
+export async function readSpaceDuty(
+  cluster: Cluster,
+  node: string,
+  guests: readonly PointGuest[],
+  retention: Retention | undefined,
+): Promise<{ readonly hasWork: boolean; readonly problems: readonly Problem[] }> {
+  try {
+    const { hasWork, runs } = await driver.planUpkeep(cluster, node, guests, retention !== undefined);
+    return { hasWork, problems: runs.flatMap((run) => problemOfRun(node, run) ?? []) };
+  } catch (error) {
+    if (!(error instanceof UserError) || error.code === "E_INTERRUPTED") throw error;
+    const problem: Problem = {
+      id: "restore-point-upkeep",
+      level: "danger",
+      members: [node],
+      what: `${node} cannot keep room in the ZFS pools for its guests and their replicas`,
+      why: `Restore points may fill a pool, because ${reasonOf(error)}.`,
+      fix: error.fix,
+    };
+    return { hasWork: false, problems: [problem] };
+  }
+}
+
 /** A job that waits for its turn, or for a node that is reported as offline, needs nothing of the owner. */
-export function problemOfRun(node: string, { job, guest, kept, waitsFor, pool }: Run): Problem | undefined {
+function problemOfRun(node: string, { job, guest, kept, waitsFor, pool }: Run): Problem | undefined {
   const { id, title } = guest;
   const common = { level: "danger", members: [node], guest: id } as const;
   const place = pool ? poolTitle(job.target, pool) : job.target;

@@ -6,6 +6,7 @@
 import { randomBytes } from "node:crypto";
 import { size, timeStamp, utcTime } from "../../../format.ts";
 import { clock } from "../../../host/clock.ts";
+import { settingsToStore } from "../../../pve/guests/snapshots.ts";
 import type { SyncChanges } from "../../../pve/replication/thin-state.ts";
 import { snapshotLvs, tagLv } from "../../../storage/thin/lvm.ts";
 import { unsharedBytes } from "../../../storage/thin/transfer.ts";
@@ -14,7 +15,6 @@ import { RESTORE_POINTS } from "../../settings/keys.ts";
 import { readSettings } from "../../settings/settings.ts";
 import { type Change, isLarge, isUnusual, KEPT_MS, pointBefore, USUAL_DAYS } from "../../space/churn.ts";
 import { RoomError } from "../../storages/space.ts";
-import { settingsToStore } from "../../versions/config-at.ts";
 import { asPool } from "./holdings.ts";
 import { DISPUTED_TAG, KEPT_PREFIX, keptUntilMs, versionName, versionTags } from "./layout.ts";
 import { type Pair, readSide, type Side } from "./pair.ts";
@@ -190,7 +190,7 @@ export function syncWaits(
 ): RoomError {
   if (!target.replica) return shortage;
   const [id, node] = [guest.id, target.node.name];
-  const replace = `replace the replica, which leaves guest ${id} without one until all of it has been sent again: tailmox replicate --remove ${id} ${node}; tailmox replicate ${id} ${node}`;
+  const replace = `replace the replica, which deletes it and its restore points on ${node}, and leaves guest ${id} without one until all of it has been sent again: tailmox replicate --remove ${id} ${node}; tailmox replicate ${id} ${node}`;
   if (!kept)
     return new RoomError(shortage.place, shortage.message, {
       likely: `the changes need room beside the old replica, which stays until they have arrived`,

@@ -17,7 +17,7 @@ import { readThin, type ThinNode } from "./pools.ts";
 import { deleteLvs } from "./store.ts";
 
 /** Each need counts as one new volume. */
-export interface RoomClaim extends Pick<Claim, "purpose" | "guest"> {
+interface RoomClaim extends Pick<Claim, "purpose" | "guest"> {
   /** What the new volumes build on. */
   readonly spared?: readonly Pick<Lv, "vg" | "name">[];
   /** The default is `poolFor`. */
@@ -31,7 +31,7 @@ interface Demand {
   readonly claim: Claim;
 }
 
-export interface RoomPlan extends Demand {
+interface RoomPlan extends Demand {
   readonly decision: Decision<ThinHolding>;
 }
 

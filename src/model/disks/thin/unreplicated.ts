@@ -156,7 +156,7 @@ export async function saveChanges(sides: Sides, failover: Failover): Promise<boo
   const { config, failed, home } = sides;
   const { guest } = failover;
   const [thin, live] = await Promise.all([readScope(failed, failover), home && readScope(home, failover)]);
-  // LVM would rename the disks in a failed pool, but they could not be read, and the jobs would resume in vain.
+  // LVM would rename the disks in a failed pool, but they could not be read, and the resumed jobs would only fail.
   const [trouble] = failover.pools.flatMap((name) => {
     const pool = thin.pools.get(name);
     return (pool && whyUnusable(pool, failed.name)) ?? [];

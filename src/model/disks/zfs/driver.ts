@@ -10,10 +10,10 @@ import { footprint } from "./footprint.ts";
 import { freedOnZfs } from "./freed.ts";
 import { gatherSaved } from "./gather.ts";
 import { readWaiting, renameVolume } from "./in-place.ts";
+import { readKeptInForce } from "./kept.ts";
 import { listVolumesOf, readPools } from "./list.ts";
 import { discardPresent, switchNeeds } from "./plan-exchange.ts";
 import { clearSnapshot, obstructs, zfsPoints } from "./points.ts";
-import { setWaiting } from "./postpone.ts";
 import { readReplica, renumber, replicaReader } from "./replicas.ts";
 import { makeRoom, planRoom } from "./room.ts";
 import { saveChanges, turnIntoReplica } from "./save.ts";
@@ -21,6 +21,7 @@ import { endTransfers } from "./send.ts";
 import { advanceSync } from "./sync/advance.ts";
 import { discardSync, planReplicaRemoval, stopSyncing } from "./sync/remove.ts";
 import { readyTwins, swapTwins } from "./twins.ts";
+import { keepUp, planUpkeep } from "./upkeep/upkeep.ts";
 import { asVolume, listingOnce, listSaved, readSaved, readVolumes } from "./volumes.ts";
 
 export const zfsDriver: Driver = {
@@ -85,7 +86,9 @@ export const onlyOnZfs = {
   // Both nodes have the same points, which give way together.
   planRoom,
   makeRoom,
-  setWaiting,
+  planUpkeep,
+  keepUp,
+  readKept: readKeptInForce,
   // Saving data needs space, a volume can reserve it, and listing a pool is slow.
   readWaiting,
   reserve: reserveSpace,

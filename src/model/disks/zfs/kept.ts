@@ -16,6 +16,11 @@ export function inForce(kept: KeptPoint | undefined): KeptPoint | undefined {
   return kept && Math.abs(clock.now() - kept.noticedMs) < KEPT_MS ? kept : undefined;
 }
 
+/** By VMID. */
+export async function readKeptInForce(cluster: Cluster): Promise<Map<string, KeptPoint>> {
+  return new Map([...(await readKept(cluster))].filter(([, one]) => inForce(one)));
+}
+
 export function updateKept(
   cluster: Cluster,
   guest: string,

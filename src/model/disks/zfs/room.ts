@@ -4,6 +4,7 @@ import { dirname } from "node:path/posix";
 import { clock } from "../../../host/clock.ts";
 import { routinely } from "../../../host/unattended.ts";
 import { readSetup } from "../../../pve/guests/guest.ts";
+import { REPLICATION_S } from "../../../pve/replication/replication.ts";
 import type { PoolSpace } from "../../../storage/pool.ts";
 import { isThin, poolOf } from "../../../storage/volume-names.ts";
 import { untilFreed } from "../../../storage/zfs/freed.ts";
@@ -92,9 +93,6 @@ export async function makeRoom(cluster: Cluster, request: RoomRequest): Promise<
     if (busy.size === known || purpose === "history") return left;
   }
 }
-
-/** Most replication runs end within this time. */
-export const REPLICATION_S = 30;
 
 /** Deletes points of one guest. Returns false if it is busy. */
 async function deleteHeld(cluster: Cluster, points: readonly HeldPoint[]): Promise<boolean> {

@@ -25,7 +25,7 @@ test("as many unusual days as usual ones do not become the norm", () => {
 
 test("the upgrade of a small container is not large enough to wait for the owner", () => {
   const pool = { totalBytes: 140 * GB, freeBytes: 20 * GB };
-  const large = [1, 5].map((gb) => isLarge({ bytes: gb * GB, spanMs: DAY_MS, guestBytes: 5 * GB }, pool));
+  const large = [1, 5].map((gb) => isLarge({ bytes: gb * GB }, pool));
   expect(large).toEqual([false, true]);
 });
 

@@ -3,10 +3,10 @@
  * failovers and the owner's "Schedule now" work as always, and it runs by itself a day after tailmox has last looked.
  */
 
-import { clock } from "../../../host/clock.ts";
-import type { ReplicationJob } from "../../../pve/replication/jobs.ts";
-import { isPostponed, type JobState } from "../../../pve/replication/state.ts";
-import type { Cluster } from "../../cluster.ts";
+import { clock } from "../../../../host/clock.ts";
+import type { ReplicationJob } from "../../../../pve/replication/jobs.ts";
+import { isPostponed, type JobState } from "../../../../pve/replication/state.ts";
+import type { Cluster } from "../../../cluster.ts";
 
 const POSTPONED_MS = 86_400_000;
 

@@ -4,30 +4,29 @@
  */
 
 import { dirname } from "node:path/posix";
-import type { Cluster } from "../../../model/cluster.ts";
-import { readNodes } from "../../../model/disks/driver.ts";
-import { replicatedVolumes } from "../../../model/disks/names.ts";
-import type { HeldPoint } from "../../../model/disks/zfs/holdings.ts";
-import { inForce, readKept } from "../../../model/disks/zfs/kept.ts";
-import { readPoolsOf } from "../../../model/disks/zfs/list.ts";
-import type { RoomRequest, ShortPool } from "../../../model/disks/zfs/room.ts";
-import type { KeptPoint } from "../../../model/records/unusual-changes.ts";
-import { isLarge } from "../../../model/space/churn.ts";
-import { type Purpose, shortageOf } from "../../../model/space/decide.ts";
-import type { SpaceNeed } from "../../../model/storages/space.ts";
-import { jobsOf, type ReplicationJob } from "../../../pve/replication/jobs.ts";
+import { jobsOf, type ReplicationJob } from "../../../../pve/replication/jobs.ts";
 import {
   isPostponed,
   type JobState,
   parseReplicationState,
   REPLICATION_STATE,
-} from "../../../pve/replication/state.ts";
-import type { PoolSpace } from "../../../storage/pool.ts";
-import { commonSnapshot, unsentBytes, writtenSince } from "../../../storage/zfs/compare.ts";
-import { type Dataset, type Datasets, readSelected } from "../../../storage/zfs/datasets.ts";
-import { jobPrefix, jobSnapshot, pointName } from "../../../storage/zfs/names.ts";
-import { LENGTHS } from "./retention.ts";
-import { atMostSince, type ZfsGuest } from "./unusual.ts";
+} from "../../../../pve/replication/state.ts";
+import type { PoolSpace } from "../../../../storage/pool.ts";
+import { commonSnapshot, unsentBytes, writtenSince } from "../../../../storage/zfs/compare.ts";
+import { type Dataset, type Datasets, readSelected } from "../../../../storage/zfs/datasets.ts";
+import { jobPrefix, jobSnapshot, pointName } from "../../../../storage/zfs/names.ts";
+import type { Cluster } from "../../../cluster.ts";
+import type { KeptPoint } from "../../../records/unusual-changes.ts";
+import { isLarge } from "../../../space/churn.ts";
+import { type Purpose, shortageOf } from "../../../space/decide.ts";
+import type { SpaceNeed } from "../../../storages/space.ts";
+import { readNodes } from "../../driver.ts";
+import { replicatedVolumes } from "../../names.ts";
+import type { HeldPoint } from "../holdings.ts";
+import { inForce, readKept } from "../kept.ts";
+import { readPoolsOf } from "../list.ts";
+import type { RoomRequest, ShortPool } from "../room.ts";
+import { atMostSince, DAY_MS, type ZfsGuest } from "./unusual.ts";
 
 export interface Run {
   readonly job: ReplicationJob;
@@ -185,7 +184,7 @@ async function judgeRoom(runs: readonly Run[], target: Target, claim: Claimant):
 }
 
 function isUnusual({ kept, guest, state }: Run, { pools }: Target): boolean {
-  if (!kept || 1000 * (state?.last_sync ?? 0) > kept.noticedMs + LENGTHS.daily.ms) return false;
+  if (!kept || 1000 * (state?.last_sync ?? 0) > kept.noticedMs + DAY_MS) return false;
   return pools.some((pool) => isLarge({ bytes: atMostSince(guest, kept.point) }, pool));
 }
 

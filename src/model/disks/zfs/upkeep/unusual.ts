@@ -1,22 +1,34 @@
 /** Notices an unusual change of a guest on ZFS, and keeps the point from before it (src/model/space/churn.ts). */
 
-import { clock } from "../../../host/clock.ts";
-import type { Cluster } from "../../../model/cluster.ts";
-import { inForce, readKept, updateKept } from "../../../model/disks/zfs/kept.ts";
-import { DAILY_CHANGES_STATE, type KeptPoint } from "../../../model/records/unusual-changes.ts";
-import { type Change, isUnusual, pointBefore, USUAL_DAYS } from "../../../model/space/churn.ts";
-import { writtenSince } from "../../../storage/zfs/compare.ts";
-import type { Dataset } from "../../../storage/zfs/datasets.ts";
-import { readWrittenSince } from "../../../storage/zfs/freed.ts";
-import { pointName, pointSnapshot } from "../../../storage/zfs/names.ts";
-import type { PointGuest, ScheduledPoint } from "./guests.ts";
-import { LENGTHS } from "./retention.ts";
+import { clock } from "../../../../host/clock.ts";
+import type { GuestSetup } from "../../../../pve/guests/guest.ts";
+import { writtenSince } from "../../../../storage/zfs/compare.ts";
+import type { Dataset } from "../../../../storage/zfs/datasets.ts";
+import { readWrittenSince } from "../../../../storage/zfs/freed.ts";
+import { pointName, pointSnapshot } from "../../../../storage/zfs/names.ts";
+import type { Cluster } from "../../../cluster.ts";
+import { DAILY_CHANGES_STATE, type KeptPoint } from "../../../records/unusual-changes.ts";
+import { type Change, isUnusual, pointBefore, USUAL_DAYS } from "../../../space/churn.ts";
+import { inForce, readKept, updateKept } from "../kept.ts";
 
-export interface ZfsGuest extends PointGuest {
+interface Point {
+  readonly name: string;
+  readonly timeMs: number;
+  /** It is a Proxmox snapshot, as earlier releases take them. */
+  readonly isListed: boolean;
+  readonly parts: readonly { readonly volume: string }[];
+}
+
+export interface GuestWithPoints extends GuestSetup {
+  /** Oldest first. */
+  readonly points: readonly Point[];
+}
+
+export interface ZfsGuest extends GuestWithPoints {
   readonly datasets: readonly Dataset[];
 }
 
-const DAY_MS = LENGTHS.daily.ms;
+export const DAY_MS = 86_400_000;
 /** The daily point is taken at about the same time of day, and the samples together with it. */
 const SAMPLE_MS = 0.8 * DAY_MS;
 
@@ -28,12 +40,12 @@ export function atMostSince({ datasets }: ZfsGuest, point: string): number {
   }, 0);
 }
 
-function changeOf({ datasets }: ZfsGuest, { timeMs }: ScheduledPoint, bytes: number): Change {
+function changeOf({ datasets }: ZfsGuest, { timeMs }: Point, bytes: number): Change {
   const guestBytes = datasets.reduce((sum, { snapshots }) => sum + (snapshots.at(-1)?.referenced ?? 0), 0);
   return { bytes, spanMs: Math.max(DAY_MS, clock.now() - timeMs), guestBytes };
 }
 
-async function measureSince({ here }: Cluster, guest: ZfsGuest, point: ScheduledPoint): Promise<Change> {
+async function measureSince({ here }: Cluster, guest: ZfsGuest, point: Point): Promise<Change> {
   let bytes = 0;
   for (const { volume } of point.parts)
     bytes += (await readWrittenSince(here, volume, pointSnapshot(point.name))).get(volume) ?? 0;

@@ -1,102 +1,81 @@
 /**
- * Keeps room in a node's ZFS pools and in those of its replicas. The part plans with the same code with which its unit acts.
+ * Keeps room in a node's ZFS pools and in those of its replicas. The timer plans with the same code with which its unit acts.
  * On LVM-thin, tailmox-thin.service does all this.
  */
 
 import { dirname } from "node:path/posix";
-import { reasonOf, UserError } from "../../../errors.ts";
-import type { Cluster } from "../../../model/cluster.ts";
-import { driver } from "../../../model/disks/disks.ts";
-import { ownVolumes, replicatedVolumes } from "../../../model/disks/names.ts";
-import type { HeldPoint } from "../../../model/disks/zfs/holdings.ts";
-import { updateKept } from "../../../model/disks/zfs/kept.ts";
-import { readPoolsOf } from "../../../model/disks/zfs/list.ts";
-import { isOutOfStep } from "../../../model/disks/zfs/postpone.ts";
-import { REPLICATION_S, type RoomRequest } from "../../../model/disks/zfs/room.ts";
-import type { Problem } from "../../../model/problem.ts";
-import type { Retention } from "../../../model/settings/retention.ts";
-import { shortageOf } from "../../../model/space/decide.ts";
-import { readSetups } from "../../../pve/guests/guest.ts";
-import { jobsOf } from "../../../pve/replication/jobs.ts";
-import { withoutThin } from "../../../storage/volume-names.ts";
-import { writtenSince } from "../../../storage/zfs/compare.ts";
-import { readSelected } from "../../../storage/zfs/datasets.ts";
-import { isOfJob } from "../../../storage/zfs/names.ts";
-import { type PointGuest, readGuests } from "./guests.ts";
+import { readSetups } from "../../../../pve/guests/guest.ts";
+import { jobsOf } from "../../../../pve/replication/jobs.ts";
+import { REPLICATION_S } from "../../../../pve/replication/replication.ts";
+import { withoutThin } from "../../../../storage/volume-names.ts";
+import { writtenSince } from "../../../../storage/zfs/compare.ts";
+import { readSelected } from "../../../../storage/zfs/datasets.ts";
+import { isOfJob } from "../../../../storage/zfs/names.ts";
+import type { Cluster } from "../../../cluster.ts";
+import { shortageOf } from "../../../space/decide.ts";
+import { ownVolumes, replicatedVolumes } from "../../names.ts";
+import type { HeldPoint } from "../holdings.ts";
+import { updateKept } from "../kept.ts";
+import { readPoolsOf } from "../list.ts";
+import { makeRoom, planRoom, type RoomRequest } from "../room.ts";
+import { isOutOfStep, setWaiting } from "./postpone.ts";
 import { type Claimant, judgeRuns, type Run } from "./runs.ts";
-import { problemOfRun } from "./troubles.ts";
-import { findUnusual, noteChanges, type ZfsGuest } from "./unusual.ts";
+import { findUnusual, type GuestWithPoints, noteChanges, type ZfsGuest } from "./unusual.ts";
 
-interface SpaceDuty {
+interface UpkeepPlan {
   readonly hasWork: boolean;
-  readonly problems: readonly Problem[];
+  /** The next run of each job of the node's guests. */
+  readonly runs: readonly Run[];
 }
 
-/** It only reads. A pool or a record that cannot be read is reported, and costs no guest its points or its repair. */
-export function readSpaceDuty(...args: Parameters<typeof planSpace>): Promise<SpaceDuty> {
-  const [, node] = args;
-  return planSpace(...args).catch((error: unknown) => {
-    if (!(error instanceof UserError) || error.code === "E_INTERRUPTED") throw error;
-    const problem: Problem = {
-      id: "restore-point-upkeep",
-      level: "danger",
-      members: [node],
-      what: `${node} cannot keep room in the ZFS pools for its guests and their replicas`,
-      why: `Restore points may fill a pool, because ${reasonOf(error)}.`,
-      fix: error.fix,
-    };
-    return { hasWork: false, problems: [problem] };
-  });
-}
-
-/** Points are measured only in a pool that is short, and other nodes are asked only if there is much to send. */
-async function planSpace(
+/** It only reads. Points are measured only in a pool that is short, and other nodes are asked only if there is much to send. */
+export async function planUpkeep(
   cluster: Cluster,
   node: string,
-  known: readonly PointGuest[],
-  retention: Retention | undefined,
-): Promise<SpaceDuty> {
+  known: readonly GuestWithPoints[],
+  takesPoints: boolean,
+): Promise<UpkeepPlan> {
   const guests = await withDatasets(cluster, known);
   let canFree = false;
   const plan: Claimant = async (request) => {
-    const short = await driver.planRoom(cluster, request);
+    const short = await planRoom(cluster, request);
     canFree ||= short.some(({ decision }) => decision.verdict === "free");
     return short;
   };
   const spare = (point: HeldPoint) => isHeldByBase(point, guests);
-  for (const request of await upkeepOf(cluster, node, guests, retention))
+  for (const request of await upkeepOf(cluster, node, guests, takesPoints))
     if (!canFree) await plan({ ...request, spare });
   const runs = await judgeRuns(cluster, guests, plan);
   const isUnusual = (await findUnusual(cluster, guests)).length > 0;
   return {
     hasWork: canFree || isUnusual || runs.some(needsChange) || disputesOf(runs).length > 0,
-    problems: runs.flatMap((run) => problemOfRun(node, run) ?? []),
+    runs,
   };
 }
 
 /** An unusual change is noted first, so that its point is kept before anything gives way. */
-export async function keepSpace(
+export async function keepUp(
   cluster: Cluster,
   node: string,
-  retention: Retention | undefined,
+  readGuests: () => Promise<readonly GuestWithPoints[]>,
+  takesPoints: boolean,
 ): Promise<void> {
-  const read = async () =>
-    withDatasets(cluster, await readGuests(await cluster.config(), node, cluster.here));
+  const read = async () => withDatasets(cluster, await readGuests());
   const guests = await read();
   await noteChanges(cluster, guests);
-  const upkeep = await upkeepOf(cluster, node, guests, retention);
+  const upkeep = await upkeepOf(cluster, node, guests, takesPoints);
   for (const request of upkeep) {
     const left = request.purpose === "emergency" ? await leaveToReplicas(cluster, request, guests) : [];
     const spare = ({ kind, guest, setup }: HeldPoint) =>
       kind !== "point" && setup.home === node && !left.includes(guest);
-    await driver.makeRoom(cluster, { ...request, spare });
+    await makeRoom(cluster, { ...request, spare });
   }
-  const make: Claimant = (request) => driver.makeRoom(cluster, request);
+  const make: Claimant = (request) => makeRoom(cluster, request);
   const runs = await judgeRuns(cluster, upkeep.length > 0 ? await read() : guests, make);
   for (const [guest, isDisputed] of disputesOf(runs))
     await updateKept(cluster, guest, (kept) => kept && { ...kept, isDisputed });
   for (const { job, waitsFor } of runs.filter(needsChange)) {
-    if (!(await driver.setWaiting(cluster, job, waitsFor !== undefined))) continue;
+    if (!(await setWaiting(cluster, job, waitsFor !== undefined))) continue;
     console.log(`Replication job ${job.id} ${waitsFor ? `is postponed (${waitsFor})` : "continues"}.`);
   }
 }
@@ -106,9 +85,9 @@ function needsChange({ state, waitsFor }: Run): boolean {
 }
 
 /** Those of the guests that have a point or a job on ZFS. */
-async function withDatasets(cluster: Cluster, all: readonly PointGuest[]): Promise<ZfsGuest[]> {
+async function withDatasets(cluster: Cluster, all: readonly GuestWithPoints[]): Promise<ZfsGuest[]> {
   const config = await cluster.config();
-  const volumesOf = (guest: PointGuest) => [...new Set(withoutThin(ownVolumes(config, guest)))];
+  const volumesOf = (guest: GuestWithPoints) => [...new Set(withoutThin(ownVolumes(config, guest)))];
   const guests = all.filter(
     (guest) =>
       withoutThin(guest.pools).length === guest.pools.length &&
@@ -122,12 +101,12 @@ async function withDatasets(cluster: Cluster, all: readonly PointGuest[]): Promi
   }));
 }
 
-/** The claims of this node's own pools that do not fit as they are. Without a retention, points stay while guests have room. */
+/** The claims of this node's own pools that do not fit as they are. If no more points are taken, the old ones stay while guests have room. */
 async function upkeepOf(
   cluster: Cluster,
   node: string,
   guests: readonly ZfsGuest[],
-  retention: Retention | undefined,
+  takesPoints: boolean,
 ): Promise<RoomRequest[]> {
   const config = await cluster.config();
   const arriving = jobsOf(config).filter((job) => job.kind === "zfs" && job.target === node && job.source);
@@ -139,7 +118,7 @@ async function upkeepOf(
   const pools = await readPoolsOf(cluster.here, volumes.map(dirname));
   const hasGuests = [...config.homes.values()].includes(node);
   const purposes = [
-    ...(retention ? ["history" as const] : []),
+    ...(takesPoints ? ["history" as const] : []),
     "guests" as const,
     ...(hasGuests ? ["emergency" as const] : []),
   ];
@@ -160,12 +139,12 @@ async function leaveToReplicas(
 ): Promise<string[]> {
   const guests: string[] = [];
   const spare = (point: HeldPoint) => isHeldByBase(point, all);
-  const short = await driver.planRoom(cluster, { ...request, spare });
+  const short = await planRoom(cluster, { ...request, spare });
   for (const point of short.flatMap(({ decision }) => (decision.verdict === "free" ? decision.first : []))) {
     if (point.kind === "point" || point.setup.home !== request.node) continue;
     const waiting = [];
     for (const job of await cluster.replication.jobs(point.guest))
-      waiting.push(await driver.setWaiting(cluster, job, true, REPLICATION_S));
+      waiting.push(await setWaiting(cluster, job, true, REPLICATION_S));
     if (waiting.includes(false)) continue;
     await updateKept(cluster, point.guest, (kept) => kept && { ...kept, isGivenUp: true });
     guests.push(point.guest);
