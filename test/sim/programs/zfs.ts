@@ -324,13 +324,14 @@ const CHANGES: Readonly<Record<string, (node: SimNode, args: readonly string[]) 
     // On real ZFS, the clones that a restore makes of a VM's disks had a rewritten header.
     const isRewritten = /\/restoring-.*-vm-/.test(to);
     const userProperties = args.filter((one) => /^\w+:\w+=/.test(one));
-    node.volumes.set(to, {
+    const clone = {
       ...(userProperties.length > 0 && { userProperties }),
       data: origin.data,
       snapshots: [],
       origin,
       ...(isRewritten && { header: (origin.header ?? 0) + 1 }),
-    });
+    };
+    node.volumes.set(to, shareBlocks(clone, origin));
   },
   set(node, args) {
     const volume = volumeOn(node, args.at(-1) ?? "");
