@@ -115,6 +115,12 @@ async function outage({ sim, scene, tailmox, dashboard }: Stage): Promise<void> 
   await tailmox("pve2", "failback 101 --yes");
   await tailmox("pve1", "network disable --yes");
   await tailmox("pve1", "network enable --dry-run");
+
+  scene("outage of an unprotected guest");
+  await sim.addGuest("102");
+  await sim.crash("pve1");
+  await sim.wait(3 * MINUTE);
+  await tailmox("pve2", "status");
 }
 
 async function everyday({ sim, scene, tailmox }: Stage): Promise<void> {

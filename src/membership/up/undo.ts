@@ -30,7 +30,7 @@ import { SHAPER } from "../../model/records/bandwidth.ts";
 import { readLanRecord, readLanState } from "../../model/records/lan-move.ts";
 import { LOGIN_STATE } from "../../model/records/login.ts";
 import { WEB_STATE } from "../../model/records/web.ts";
-import { planStateUndo } from "../../model/registry/clean-up.ts";
+import { planLocalStateUndo, planStateUndo } from "../../model/registry/clean-up.ts";
 import { hasSnippetTimer, removeSnippetTimer } from "../../model/replicas/snippets.ts";
 import { type LocalNode, readLocalNode } from "../../pve/node.ts";
 import { publishAddress } from "../../pve/publish-address.ts";
@@ -118,7 +118,7 @@ export async function undo(host: Host, options: UndoOptions, ui: UpUi): Promise<
 }
 
 /**
- * `recordSteps` remove the network service, and the files that the registry marks with `undo: "delete"`
+ * `recordSteps` remove the network service, and the files in /etc/pve that the registry marks with `undo: "delete"`
  * (src/model/registry/registry.ts). Every other entry with `undo: "step"` needs a step here, which simulated-undo.test.ts checks.
  */
 async function planUndo(
@@ -146,6 +146,7 @@ async function planUndo(
     ...((await hasSnippetTimer(host)) ? [SNIPPET_TIMER] : []),
     ...((await host.text(SHAPER)) === undefined ? [] : [BANDWIDTH]),
     ...recordSteps,
+    ...(await planLocalStateUndo(host)),
     ...(await undoWeb(host, node.name, tailnet)),
     ...(await planTailnetRuleRemoval(host, node.name, tailnet, options.acceptRisks.includes("lose-ssh"))),
     ...(hosts ? [restoreHostsFile(node.name, hosts)] : []),

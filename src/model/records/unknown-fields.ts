@@ -72,6 +72,8 @@ const IDENTITIES: Readonly<Record<string, readonly string[]>> = {
   cards: ["guest", "key"],
   leftOut: ["node", "name"],
   ways: ["from", "to"],
-  samples: ["from", "to"],
+  samples: ["from", "to", "atMs"],
+  pools: ["name"],
+  saved: ["record"],
   troubles: ["subject", "task"],
 };

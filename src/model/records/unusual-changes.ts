@@ -19,9 +19,9 @@ const keptJson = z.object({
 });
 export type KeptPoint = z.output<typeof keptJson>;
 
-export const KEPT_POINTS_STATE: StateFile<{ kept: KeptPoint[] }> = {
+export const KEPT_POINTS_STATE: StateFile<{ points: KeptPoint[] }> = {
   path: KEPT_FILE,
-  schema: z.object({ kept: z.array(keptJson) }),
+  schema: z.object({ points: z.array(keptJson) }),
   records: "the restore points on ZFS that are kept because their guests have changed unusually",
   fix: `run mv ${KEPT_FILE} /root/. Those points then give way like any other`,
 };

@@ -89,6 +89,26 @@ export async function planStateUndo(
   return { steps: [step], warnings };
 }
 
+/** The step of `tailmox undo` for this node's own files. The services that write them must be gone by then. */
+export async function planLocalStateUndo(reader: Reader): Promise<Step[]> {
+  const declared = pathsDeletedBy("undo").filter((path) => !isClusterWide({ path }));
+  const texts = await Promise.all(declared.map((path) => reader.text(path)));
+  const paths = declared.filter((_, index) => texts[index] !== undefined);
+  if (paths.length === 0) return [];
+  const step: Step = {
+    name: "measurements",
+    title: `delete ${paths.join(", ")}`,
+    usually: "usually 1 s",
+    do: async (host) => {
+      await host.change({ what: `remove ${paths.join(", ")}`, undo: "nothing" }, async (writer) => {
+        for (const path of paths) await writer.remove(path);
+      });
+      return "done";
+    },
+  };
+  return [step];
+}
+
 const STAYS_IN_CLUSTER =
   "The cluster still migrates over the tailnet (migration: type=insecure), which fails for a node without Tailscale. To revert that, run: tailmox bandwidth undo";
 

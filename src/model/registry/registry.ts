@@ -316,6 +316,7 @@ export const FILES: readonly Installed[] = [
     createdBy: "`tailmox-restore-points.service`",
     leave: "delete",
     undo: "delete",
+    apt: "remove",
     state: DAILY_CHANGES_STATE,
     isShareable: true,
   },

@@ -7,8 +7,8 @@ import { KEPT_MS } from "../../space/churn.ts";
 
 /** By VMID. This includes the entries whose time has passed. */
 export async function readKept(cluster: Cluster): Promise<Map<string, KeptPoint>> {
-  const { kept = [] } = (await cluster.state(KEPT_POINTS_STATE).read()) ?? {};
-  return new Map(kept.map((one) => [one.guest, one]));
+  const { points = [] } = (await cluster.state(KEPT_POINTS_STATE).read()) ?? {};
+  return new Map(points.map((one) => [one.guest, one]));
 }
 
 /** Returns the entry unless its time has passed. */
@@ -28,9 +28,9 @@ export function updateKept(
 ): Promise<void> {
   const change = { what: `write ${KEPT_POINTS_STATE.path}`, undo: "nothing" };
   return cluster.state(KEPT_POINTS_STATE).update(change, (state) => {
-    const all = state?.kept ?? [];
+    const all = state?.points ?? [];
     const next = edit(all.find((one) => one.guest === guest));
     const kept = [...all.filter((one) => one.guest !== guest), ...(next ? [next] : [])];
-    return kept.length > 0 ? { kept: kept.sort((a, b) => a.guest.localeCompare(b.guest)) } : undefined;
+    return kept.length > 0 ? { points: kept.sort((a, b) => a.guest.localeCompare(b.guest)) } : undefined;
   });
 }
