@@ -1,9 +1,18 @@
+import { dirname } from "node:path/posix";
 import { obstacleOf } from "../../errors.ts";
 import { size } from "../../format.ts";
 import type { Cluster } from "../../model/cluster.ts";
 import { bytesOf, type Replica } from "../../model/disks/replicas.ts";
 import { measureNextSyncs, type NextSync } from "../../model/disks/thin/next-sync.ts";
-import { findShortage, freeUpAdvice, type SpaceNeed, snapshotNeeds } from "../../model/storages/space.ts";
+import { isLarge } from "../../model/space/churn.ts";
+import type { Capacity } from "../../model/space/limits.ts";
+import {
+  capacityAfter,
+  findShortage,
+  freeUpAdvice,
+  type SpaceNeed,
+  snapshotNeeds,
+} from "../../model/storages/space.ts";
 import { assertIntake, type Intake, type Wording } from "../../model/versions/intake.ts";
 import type { GuestSetup } from "../../pve/guests/guest.ts";
 import type { PveNode } from "../../pve/nodes.ts";
@@ -22,6 +31,8 @@ export interface SpaceClaim {
   readonly freed: Readonly<Record<"least" | "most", readonly SpaceNeed[]>>;
   /** `unsent` lacks a disk whose changes only its sync can find. */
   readonly isIncomplete: boolean;
+  /** The smallest pool into which Proxmox's job sends `unsent`. That job has no limit of its own. */
+  readonly jobPool: Capacity | undefined;
   readonly wording: Wording;
 }
 
@@ -90,8 +101,12 @@ function claimOf(
     ...(copy?.reason.fix ? [`let it migrate with a restart, on top of a replica: ${copy.reason.fix}`] : []),
     ...(copy ? [copy.byHand] : []),
   ];
+  const pools = (facts?.jobKind === "zfs" && !copy ? facts.unsent : []).map(({ dataset }) =>
+    capacityAfter(dirname(dataset), facts?.onTarget ?? new Map(), []),
+  );
   return {
     guest: id,
+    jobPool: pools.sort((a, b) => a.totalBytes - b.totalBytes)[0],
     unsent: disks.map(({ dataset, bytes, sync }) => ({ dataset, bytes: sync?.bytes ?? bytes })),
     copied: (copy?.needs ?? []).flatMap(({ dataset, bytes }) => (dataset ? { dataset, bytes } : [])),
     freed: { least: freed("least"), most: freed("most") },
@@ -107,7 +122,12 @@ export function intakeOf(target: PveNode, claims: readonly SpaceClaim[], bound: 
     .slice(0, -1)
     .flatMap(({ unsent, copied, freed }) => [...unsent, ...copied, ...freed[bound]])
     .filter(({ dataset }) => own.some((one) => poolOf(one.dataset) === poolOf(dataset)));
-  const purpose = bytesOf(own) > SNAPSHOT_BYTES ? "command" : "rescue";
+  const { jobPool } = claims.at(-1) ?? {};
+  // The next scheduled run would send that little anyway, so a margin would only keep the guest from its node.
+  const isLittle = jobPool
+    ? !isLarge({ bytes: bytesOf([...before, ...own]) }, jobPool)
+    : bytesOf(own) <= SNAPSHOT_BYTES;
+  const purpose = isLittle ? "rescue" : "command";
   return {
     node: target.name,
     purpose,

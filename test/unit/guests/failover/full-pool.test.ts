@@ -4,7 +4,7 @@ import { listReplicas } from "../../../../src/guests/replication/list.ts";
 import { listLines } from "../../../../src/guests/replication/list-lines.ts";
 import { deleteSavedData, showSavedData } from "../../../../src/guests/unreplicated/saved-data.ts";
 import { diagnoseCluster } from "../../../../src/health/doctor.ts";
-import { fillPool, freePool, reservations, WRITE_BYTES } from "../../../sim/pool-space.ts";
+import { fillPool, freeBytesOn, freePool, reservations, WRITE_BYTES } from "../../../sim/pool-space.ts";
 import { POOL, volumeOn } from "../../../sim/programs/zfs.ts";
 import { type GuestSpec, type Simulator, simulate, type Work } from "../../../sim/simulator.ts";
 import { failback } from "../failback/simulated.ts";
@@ -115,12 +115,13 @@ describe("a pool that fills up", () => {
     await sim.addGuest("101", { replicas: ["pve2"] });
     const guests = ["100", "101"];
     for (const id of guests) writeMuch(sim, id);
-    fillPool(sim.node("pve2"), 150 * WRITE_BYTES);
+    // The last gigabyte is for the guests that run there.
+    fillPool(sim.node("pve2"), 1e9 + 150 * WRITE_BYTES);
     await expectRefusal(sim, "E_MOVE", "pve3", (cluster) => migration(cluster, { guests }));
     expect(await errorOf(migrate(sim, { guests }))).toMatchObject({
-      fix: expect.stringContaining("on pve2, at least 4.3 MB"),
+      fix: expect.stringContaining("on pve2, at least 3.3 MB"),
     });
-    freePool(sim.node("pve2"), 4.3e6);
+    freePool(sim.node("pve2"), 3.3e6);
     fillPool(sim.node("pve1"));
     expect(await errorOf(migrate(sim, { guests }))).toMatchObject({
       fix: expect.stringContaining("on pve1, at least 1 MB"),
@@ -138,9 +139,14 @@ async function failOverAndReturn(sim: Simulator): Promise<void> {
   await sim.wait(90_000);
 }
 
-/** The guest returns with its latest write, and is replicated again. */
+/** The guest returns with its latest write once its pool has room to run in, and is replicated again. */
 async function expectFailback(sim: Simulator): Promise<void> {
   const [latest] = sim.write("100");
+  if (freeBytesOn(sim.node("pve1")) < 1e9) {
+    const { left } = await sim.run("pve3", failback());
+    expect(left).toMatchObject([{ fix: expect.stringContaining("free up space on pve1, at least") }]);
+    freePool(sim.node("pve1"), 1.1e9);
+  }
   await sim.run("pve3", failback());
   await sim.runJob("100-0");
   expect(sim.runningOn("100")).toEqual(["pve1"]);
@@ -161,7 +167,7 @@ describe("unreplicated changes that do not fit", () => {
     for (const node of sim.nodes) fillPool(node, 2e6);
     await failOverAndReturn(sim);
     expect(await failovers(sim)).toContain(
-      "kept on pve1, because rpool/data on pve2 lacked 10 GB for 6.6 MB",
+      "kept on pve1, because rpool/data on pve2 lacked 50 GB for 6.6 MB",
     );
     expect(await sim.run("pve3", show)).toMatchObject({ volumes: [{ node: "pve1" }] });
     await expectFailback(sim);

@@ -59,7 +59,7 @@ for (const home of ["pve2", "pve3"])
     await set(sim, RESTORE_POINTS, "keep-daily=3");
     await timer(sim);
     const [then, point] = [dataOf(sim), await nameOfKind(sim, "scheduled")];
-    fill(0.81);
+    fill(0.89);
     sim.write("100");
     await sim.runJob(JOB);
     await byHand(sim, "migrate", "100", home, "--online", "--with-local-disks");
