@@ -127,6 +127,12 @@ export function shortageOf(pool: Pool, { purpose, bytes = 0, volumes = 0 }: Clai
   return isListed ? undefined : { of: "list", level, missingBytes: 0 };
 }
 
+/** Whether the claim is for more than history, so that even a guest's newest points give way to it. */
+export function outranksHistory(purpose: Purpose): boolean {
+  const { displaces }: Rule = RULES[purpose];
+  return displaces.includes("recent");
+}
+
 /** The level at which a transfer is broken off. Guests write meanwhile, so one that was admitted lower may pass its level. */
 export function receiverLevel(purpose: Purpose): Level {
   const { level } = RULES[purpose];

@@ -69,8 +69,14 @@ export function trendsIn(record: SpaceSamples | undefined, nowMs: number): Map<s
 function trendOf(samples: readonly SpaceSample[], nowMs: number): Trend | undefined {
   const [first, last] = [samples[0], samples.at(-1)];
   if (!first || !last || nowMs - last.atMs > OUTDATED_MS) return undefined;
+  const change = (consumer: Consumer) => bytesOf(last, consumer) - bytesOf(first, consumer);
+  // A failover turns replicas into guests and a failback turns them back, which is no growth.
+  const shrunk = Math.min(0, change("guests"), change("replicas"));
   const grown = (["guests", "saved", "bases", "replicas"] as const)
-    .map((consumer) => ({ consumer, bytes: bytesOf(last, consumer) - bytesOf(first, consumer) }))
+    .map((consumer) => ({
+      consumer,
+      bytes: change(consumer) + (consumer === "guests" || consumer === "replicas" ? shrunk : 0),
+    }))
     .filter(({ bytes }) => bytes >= NOISE * last.totalBytes)
     .sort((a, b) => b.bytes - a.bytes);
   const rate = rateOf(samples);

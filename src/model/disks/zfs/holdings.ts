@@ -35,11 +35,16 @@ export interface Place {
   readonly dataset: string;
   /** The guests whose next sync is part of the claim. Deleting a point that is not sent yet makes that sync smaller. */
   readonly incoming?: readonly string[] | undefined;
+  /**
+   * A replica gives up its points even if its guest's node does not answer. That node keeps its copies, but can go back to
+   * one only with a new replica, so this is not for the sake of newer history.
+   */
+  readonly isUrgent: boolean;
 }
 
-/** It reads the same few lists from each node, however many guests there are. A guest whose node does not answer has none. */
+/** It reads the same few lists from each node, however many guests there are. */
 export async function readHoldings(cluster: Cluster, place: Place): Promise<HeldPoint[]> {
-  const { node, dataset, incoming = [] } = place;
+  const { node, dataset, incoming = [], isUrgent } = place;
   const config = await cluster.config();
   const jobs = jobsOf(config).filter(({ kind }) => kind === "zfs");
   // The replica of a disabled job may be frozen on purpose, or have unreplicated data.
@@ -68,7 +73,7 @@ export async function readHoldings(cluster: Cluster, place: Place): Promise<Held
   const holdings: HeldPoint[] = [];
   for (const guest of guests) {
     const [home, local] = [found.get(guest.home), found.get(node)];
-    if (!home || !local || (await isSending(home.host, guest.id))) continue;
+    if (!local || (home ? await isSending(home.host, guest.id) : !isUrgent)) continue;
     const [volumes, own] = [volumesOf(guest), records.filter((one) => one.guest === guest.id)];
     const on = (name: string) => found.get(name)?.snapshots.filter(({ volume }) => volumes.includes(volume));
     const atHome = on(guest.home) ?? [];
@@ -76,19 +81,20 @@ export async function readHoldings(cluster: Cluster, place: Place): Promise<Held
       .filter(({ kind }) => kind === "zfs")
       .flatMap((job) => neededAmong(guest, atHome, job, on(job.target), { isUrgent: true }));
     const here = pick(local.datasets, inPlace(guest));
-    const onReplica = guest.home === node ? [] : sparable(here, on(node) ?? [], atHome, own);
+    const onReplica = guest.home === node ? [] : sparable(here, on(node) ?? [], on(guest.home), own);
     if (!onReplica) continue;
     const copies = [
       ...atHome.map((snapshot) => ({ node: guest.home, snapshot })),
       ...onReplica.map((snapshot) => ({ node, snapshot })),
     ];
-    const sources = guest.home === node ? [] : pick(home.datasets, inPlace(guest));
+    const unsent = (from: NonNullable<typeof home>) =>
+      pick(from.datasets, inPlace(guest)).map((volume) => ({
+        among: snapshotsAfter(volume, commonSnapshot(volume, local.datasets.get(volume.name))),
+        freed: freedIn(from.host, volume),
+      }));
     const meters = [
       ...here.map((volume) => ({ among: volume.snapshots, freed: freedIn(local.host, volume) })),
-      ...sources.map((volume) => ({
-        among: snapshotsAfter(volume, commonSnapshot(volume, local.datasets.get(volume.name))),
-        freed: freedIn(home.host, volume),
-      })),
+      ...(home && guest.home !== node ? unsent(home) : []),
     ];
     const points = pointsAmong(guest, node, copies, inForce(kept.get(guest.id))).filter((point) =>
       point.copies.every(({ snapshot }) => !needed.includes(snapshot) && isFree(snapshot, own)),
@@ -103,34 +109,32 @@ function pick(datasets: Datasets, names: readonly string[]): Dataset[] {
   return [...new Set(names)].flatMap((name) => datasets.get(name) ?? []);
 }
 
-/** The replica's snapshots from before its base. Returns undefined while it may have data that the guest's node lacks. */
+/**
+ * The replica's snapshots from before its base, which is its last sync if `atHome` is unknown. Returns undefined while it
+ * may have data that the guest's node lacks.
+ */
 function sparable(
   replicas: readonly Dataset[],
   snapshots: readonly UsedSnapshot[],
-  atHome: readonly UsedSnapshot[],
+  atHome: readonly UsedSnapshot[] | undefined,
   records: readonly FailoverRecord[],
 ): UsedSnapshot[] | undefined {
-  if (records.some(isOpen) || replicas.some((one) => one.snapshots.some(isBarrier))) return undefined;
-  const guids = new Set(atHome.map(({ guid }) => guid));
+  // A node that loses quorum puts a barrier on every replica, whose points from before the last sync stay dispensable.
+  const hasBarrier = atHome && replicas.some((one) => one.snapshots.some(isBarrier));
+  if (records.some(isOpen) || hasBarrier) return undefined;
+  const guids = atHome && new Set(atHome.map(({ guid }) => guid));
+  const isBase = ({ guid, kind }: UsedSnapshot) => (guids ? guids.has(guid) : kind === "sync");
   return [...Map.groupBy(snapshots, ({ volume }) => volume).values()].flatMap((own) =>
-    own.slice(
-      0,
-      Math.max(
-        0,
-        own.findLastIndex(({ guid }) => guids.has(guid)),
-      ),
-    ),
+    own.slice(0, Math.max(0, own.findLastIndex(isBase))),
   );
 }
 
-/** Any point from before an open failover may be the last one that the guest shares with what the failed node has. */
-export function isFree({ isInUse, guid, timeMs }: UsedSnapshot, records: readonly FailoverRecord[]): boolean {
-  return (
-    !isInUse &&
-    !records.some(
-      (one) => (isOpen(one) && timeMs <= one.takenMs) || one.savedDisks.some(({ origin }) => origin === guid),
-    )
-  );
+/**
+ * Unlike the retention, a short pool does not spare the points from before an open failover. They would fill it during a
+ * long outage, whereas without a common snapshot the failed node's disks are merely saved whole.
+ */
+export function isFree({ isInUse, guid }: UsedSnapshot, records: readonly FailoverRecord[]): boolean {
+  return !isInUse && !records.some(({ savedDisks }) => savedDisks.some(({ origin }) => origin === guid));
 }
 
 /** An ordinary point goes on the guest's node too, because a restore needs it on the replica. A kept one goes only where it must. */

@@ -4,6 +4,7 @@ import { dirname } from "node:path/posix";
 import { clock } from "../../../host/clock.ts";
 import { routinely } from "../../../host/unattended.ts";
 import { readSetup } from "../../../pve/guests/guest.ts";
+import { lacksQuorum } from "../../../pve/membership.ts";
 import { REPLICATION_S } from "../../../pve/replication/replication.ts";
 import type { PoolSpace } from "../../../storage/pool.ts";
 import { isThin, poolOf } from "../../../storage/volume-names.ts";
@@ -12,7 +13,7 @@ import { pointSnapshot } from "../../../storage/zfs/names.ts";
 import { findHindrance } from "../../activity/read.ts";
 import type { Cluster } from "../../cluster.ts";
 import { deleteSavedConfig } from "../../records/saved-configs.ts";
-import { type Decision, decideSpace, type Purpose, shortageOf } from "../../space/decide.ts";
+import { type Decision, decideSpace, outranksHistory, type Purpose, shortageOf } from "../../space/decide.ts";
 import { poolTitle, type SpaceNeed } from "../../storages/space.ts";
 import { type HeldPoint, type Place, readHoldings } from "./holdings.ts";
 import { readPoolsOf, readSnapshots } from "./list.ts";
@@ -51,7 +52,12 @@ export async function planRoom(cluster: Cluster, request: RoomRequest): Promise<
     const own = needs.filter(({ dataset }) => dataset.startsWith(`${name}/`));
     const claim = { purpose, guest, bytes: own.reduce((sum, { bytes }) => sum + bytes, 0) };
     if (!shortageOf(seen, claim)) continue;
-    const holdings = await readHoldings(cluster, { node, dataset: name, incoming });
+    const holdings = await readHoldings(cluster, {
+      node,
+      dataset: name,
+      incoming,
+      isUrgent: outranksHistory(purpose),
+    });
     // If another node deletes points meanwhile, an older figure would make this one delete as many again.
     const pool = (await read()).get(name) ?? seen;
     const decision = decideSpace(
@@ -98,8 +104,11 @@ export async function makeRoom(cluster: Cluster, request: RoomRequest): Promise<
 async function deleteHeld(cluster: Cluster, points: readonly HeldPoint[]): Promise<boolean> {
   const { replication } = cluster;
   for (const { setup, guest, kind, name, copies } of points) {
-    const home = await cluster.node(setup.home);
-    if (!(await replication.isIdle(home, guest, REPLICATION_S))) return false;
+    // The point of a guest whose node does not answer has no copy there.
+    const isAtHome = copies.some(({ node }) => node === setup.home);
+    const home =
+      isAtHome || (await cluster.isOnline(setup.home)) ? await cluster.node(setup.home) : undefined;
+    if (home && !(await replication.isIdle(home, guest, REPLICATION_S))) return false;
     const config = await cluster.config();
     if (config.homes.get(guest) !== setup.home) return false;
     if (await findHindrance(config, "points", await readSetup(config, guest))) return false;
@@ -116,8 +125,9 @@ async function deleteHeld(cluster: Cluster, points: readonly HeldPoint[]): Promi
         });
       if (!isGone) return false;
     }
-    // Another node still has a kept point.
-    if (kind === "point") await deleteSavedConfig(home, { guest, point: name });
+    // Another node still has a kept point. Without quorum, the part of the restore points deletes the settings later.
+    if (kind === "point" && home && !(await lacksQuorum(home)))
+      await deleteSavedConfig(home, { guest, point: name });
   }
   return true;
 }

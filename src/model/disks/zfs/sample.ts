@@ -1,4 +1,4 @@
-/** Records what takes the space in the ZFS pools of replicated guests, for the findings about space. */
+/** Records what takes the space in the ZFS pools of replicated guests, and keeps room in them while there is no quorum. */
 
 import { dirname } from "node:path/posix";
 import { clock } from "../../../host/clock.ts";
@@ -12,7 +12,7 @@ import type { PoolSpace } from "../../../storage/pool.ts";
 import { guestOfDisk, isSaved } from "../../../storage/volume-names.ts";
 import { readNames, readSelected, type Snapshot } from "../../../storage/zfs/datasets.ts";
 import { freedIn } from "../../../storage/zfs/freed.ts";
-import { isOfJob, isOfRestore } from "../../../storage/zfs/names.ts";
+import { isBarrier, isOfJob, isOfRestore } from "../../../storage/zfs/names.ts";
 import { parseSpace, SPACE_PROBE } from "../../../storage/zfs/probes.ts";
 import type { Part } from "../../parts/part.ts";
 import { replaceState } from "../../records/access.ts";
@@ -23,13 +23,14 @@ import { samplesOf, wantsSample, withSample } from "../../space/trend.ts";
 import type { UsedSnapshot } from "../driver.ts";
 import { isFree } from "./holdings.ts";
 import { readSnapshots } from "./list.ts";
+import { stepsWithoutQuorum } from "./upkeep/without-quorum.ts";
 
 const FILE = ZFS_SAMPLES_STATE;
 
 /** It is local, because a pool also fills while the other site is away and there is no quorum. */
 export const zfsSamplesPart: Part = {
   id: "space",
-  title: "the record of what takes the space in its ZFS pools",
+  title: "the watch over its ZFS pools",
   isLocal: true,
   async plan({ cluster, node }) {
     const { here } = cluster;
@@ -41,7 +42,8 @@ export const zfsSamplesPart: Part = {
     const record = await read();
     const steps = [...Map.groupBy(spaces, ([, { name }]) => name)].flatMap(([name, own]) => {
       const space = own[0]?.[1];
-      if (!space || !isDue(record, space)) return [];
+      // A full pool may not even take the record, and is an alert whatever it holds.
+      if (!space || fillOf(space) === "full" || !isDue(record, space)) return [];
       const parents = own.map(([parent]) => parent);
       const measure = async () => {
         const sample = await sampleOf(here, config, node, space, parents);
@@ -49,7 +51,7 @@ export const zfsSamplesPart: Part = {
       };
       return { title: `measure what takes the space in ${name}`, do: measure };
     });
-    return { steps, isBookkeeping: true };
+    return { steps: [...(await stepsWithoutQuorum(cluster, node, spaces)), ...steps], isBookkeeping: true };
   },
 };
 
@@ -64,10 +66,7 @@ async function readSpaces(config: ClusterConfig, node: string): Promise<[string,
   const { stdout } = await config.here.run([...SPACE_PROBE.argv, "-d1", "--", ...names], {
     timeoutMs: ZFS_MS,
   });
-  // A full pool may not even take the record, and is an alert whatever it holds.
-  return [...parseSpace(stdout)].filter(
-    ([, space]) => fillOf(space) !== "full" && space.guests.some((one) => guests.includes(one)),
-  );
+  return [...parseSpace(stdout)].filter(([, space]) => space.guests.some((one) => guests.includes(one)));
 }
 
 /** The quota of any parent can limit a storage. */
@@ -120,7 +119,10 @@ async function sampleOf(
       parts.replicas += dataset.used - history;
       continue;
     }
-    const withBases = await freedWith((one, use) => !use.isInUse && (isOfJob(one) || isOfRestore(one)));
+    // A barrier shares its blocks with the base, and goes when the other node returns.
+    const withBases = await freedWith(
+      (one, { clones }) => clones.length === 0 && (isOfJob(one) || isOfRestore(one) || isBarrier(one)),
+    );
     parts.bases += withBases - history;
     parts.saved += (await freedWith((_, { clones }) => clones.some(isSaved))) - withBases;
   }

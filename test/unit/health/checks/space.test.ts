@@ -104,3 +104,11 @@ test("hourly samples for a month leave seven, which span days", () => {
   expect(samples).toHaveLength(7);
   expect(samples[0]?.atMs).toBeLessThan(-5 * DAY_MS);
 });
+
+test("a failover, which turns replicas into guests, is not called growth", () => {
+  const record = [70e9, 0].reduce<SpaceSamples | undefined>((known, replicas, day) => {
+    const sizes = { totalBytes: 100e9, usedBytes: 85e9, history: (5 - 2 * day) * 1e9, saved: 0 };
+    return withSample(known, "rpool", { atMs: (day - 1) * DAY_MS, ...sizes, bases: day * 2e9, replicas });
+  }, undefined);
+  expect(onZfs(15, record)[0]?.why).toStartWith("Within 1 day, the sync snapshots in rpool grew by 2 GB. A");
+});

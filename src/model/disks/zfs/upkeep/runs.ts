@@ -4,6 +4,7 @@
  */
 
 import { dirname } from "node:path/posix";
+import { lacksQuorum } from "../../../../pve/membership.ts";
 import { jobsOf, type ReplicationJob } from "../../../../pve/replication/jobs.ts";
 import {
   isPostponed,
@@ -118,7 +119,7 @@ async function judgeTarget(cluster: Cluster, target: string, runs: readonly Run[
   return inTurn(judged, [...(await read()).values()]);
 }
 
-/** Proxmox would retry within a minute of the target's return. A job that has not failed yet may, so that this is reported. */
+/** Proxmox would retry within a minute of the target's return. A job may fail once, so that this is reported. */
 async function judgeUnseen({ here }: Cluster, runs: readonly Run[]): Promise<Run[]> {
   const needs = needsOf(runs);
   const pools = await readPoolsOf(
@@ -126,9 +127,11 @@ async function judgeUnseen({ here }: Cluster, runs: readonly Run[]): Promise<Run
     needs.map(({ dataset }) => dirname(dataset)),
   );
   const isMuch = [...pools.values()].some((pool) => isLarge({ bytes: bytesOf(needs) }, pool));
+  // Proxmox tries no job without quorum.
+  const isUntried = await lacksQuorum(here);
   return runs.map((run) => {
     if (lacksKept(run) && !isForced(run)) return { ...run, waitsFor: "last copy" };
-    const waits = isPostponed(run.state) || (isMuch && run.state?.fail_count);
+    const waits = isPostponed(run.state) || (isMuch && (isUntried || run.state?.fail_count));
     return waits ? { ...run, waitsFor: "unseen" } : run;
   });
 }

@@ -85,7 +85,7 @@ function needsChange({ state, waitsFor }: Run): boolean {
 }
 
 /** Those of the guests that have a point or a job on ZFS. */
-async function withDatasets(cluster: Cluster, all: readonly GuestWithPoints[]): Promise<ZfsGuest[]> {
+export async function withDatasets(cluster: Cluster, all: readonly GuestWithPoints[]): Promise<ZfsGuest[]> {
   const config = await cluster.config();
   const volumesOf = (guest: GuestWithPoints) => [...new Set(withoutThin(ownVolumes(config, guest)))];
   const guests = all.filter(

@@ -1,0 +1,57 @@
+/**
+ * The rest of the upkeep writes to /etc/pve, but guests also write while their node has no quorum. That lasts for weeks at
+ * the smaller site of two, so this does what needs only the node itself.
+ */
+
+import { readSetups } from "../../../../pve/guests/guest.ts";
+import { lacksQuorum } from "../../../../pve/membership.ts";
+import type { PoolSpace } from "../../../../storage/pool.ts";
+import type { Cluster } from "../../../cluster.ts";
+import type { PartStep } from "../../../parts/part.ts";
+import { shortageOf } from "../../../space/decide.ts";
+import { makeRoom, planRoom } from "../room.ts";
+import { isOutOfStep, setWaiting } from "./postpone.ts";
+import { judgeRuns } from "./runs.ts";
+import { withDatasets } from "./upkeep.ts";
+
+/** `spaces` has the pool of each storage's dataset. */
+export async function stepsWithoutQuorum(
+  cluster: Cluster,
+  node: string,
+  spaces: readonly (readonly [string, PoolSpace])[],
+): Promise<PartStep[]> {
+  if (!(await lacksQuorum(cluster.here))) return [];
+  const config = await cluster.config();
+  const own = await readSetups(
+    config,
+    [...config.homes].flatMap(([id, home]) => (home === node ? id : [])),
+  );
+  if (own.length === 0) return [];
+  const guests = await withDatasets(
+    cluster,
+    own.map((guest) => ({ ...guest, points: [] })),
+  );
+  const steps = (await judgeRuns(cluster, guests, async () => []))
+    .filter(({ waitsFor, state }) => waitsFor === "unseen" && isOutOfStep(state, true))
+    .map(
+      ({ job }): PartStep => ({
+        title: `postpone the replication job ${job.id} until ${job.target} has been measured`,
+        async do() {
+          await setWaiting(cluster, job, true);
+        },
+      }),
+    );
+  const purpose = "guests";
+  const needs = spaces.flatMap(([parent, space]) =>
+    shortageOf(space, { purpose }) ? { dataset: `${parent}/any`, bytes: 0 } : [],
+  );
+  const request = { node, purpose, needs } as const;
+  if ((await planRoom(cluster, request)).some(({ decision }) => decision.verdict === "free"))
+    steps.unshift({
+      title: "delete restore points, because a pool is almost full",
+      async do() {
+        await makeRoom(cluster, request);
+      },
+    });
+  return steps;
+}
