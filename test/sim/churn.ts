@@ -121,3 +121,12 @@ export function sentBytes(sim: Simulator, name: string): number {
   const { thinPools, zfsSentBytes } = sim.node(name);
   return [...thinPools.values()].reduce((sum, pool) => sum + pool.sentBytes, zfsSentBytes);
 }
+
+/** The long runs print what docs/evidence/README.md quotes. `history` has each guest's mean, in days. */
+export function printFigures(sim: Simulator, history: readonly number[]): void {
+  if (!process.env.TAILMOX_FAULTS) return;
+  const peaks = sim.nodes.map(({ name }) => `${(100 * peakFill(sim, name)).toFixed(1)} % on ${name}`);
+  const days = history.map((one) => one.toFixed(1));
+  const figures = [`peak ${peaks.join(", ")}`, `${days.join(", ")} days of history`];
+  process.stdout.write(`${figures.join("; ")}; ${alertsOf(sim).length} alerts\n`);
+}

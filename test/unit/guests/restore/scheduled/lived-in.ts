@@ -1,7 +1,7 @@
 /* Reads the ZFS pair of test/sim/churn.ts, and lets its guests work. */
 
 import { pointName } from "../../../../../src/storage/zfs/names.ts";
-import { overwrite, passDays } from "../../../../sim/churn.ts";
+import { overwrite, passDays, printFigures } from "../../../../sim/churn.ts";
 import { POOL, volumeOn } from "../../../../sim/programs/zfs.ts";
 import type { Simulator } from "../../../../sim/simulator.ts";
 
@@ -17,6 +17,29 @@ export const pointsOn = (sim: Simulator, node: string, id: string) =>
 
 export const isCurrent = (sim: Simulator, id: string) =>
   Bun.deepEquals(diskOf(sim, "pve1", id).data, diskOf(sim, "pve2", id).data);
+
+const DAY_MS = 86_400_000;
+
+/** The same as `live`, but a long run prints the mean age of each guest's oldest point on pve2. */
+export async function liveLong(sim: Simulator, days: number, shares: Readonly<Record<string, number>>) {
+  const ids = Object.keys(shares);
+  const [history, ageOf] = [
+    ids.map(() => 0),
+    (point: string) => (sim.clock.now() - timeOfPoint(point)) / DAY_MS,
+  ];
+  let stalled = 0;
+  for (let day = 0; day < days; day++) {
+    stalled += await live(sim, 1, shares);
+    for (const [at, id] of ids.entries())
+      history[at] = (history[at] ?? 0) + Math.max(0, ...pointsOn(sim, "pve2", id).map(ageOf)) / days;
+  }
+  printFigures(sim, history);
+  return stalled;
+}
+
+function timeOfPoint(name: string): number {
+  return Date.parse(name.replace(/^auto-(\d{4})(\d\d)(\d\d)-(\d\d)(\d\d)$/, "$1-$2-$3T$4:$5"));
+}
 
 /** Each guest rewrites its share a day, and syncs twice a day. Returns the number of periods after which a replica was old. */
 export async function live(sim: Simulator, days: number, shares: Readonly<Record<string, number>>) {
