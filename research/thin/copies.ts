@@ -69,6 +69,32 @@ export async function copies(pair: Pair, count?: number): Promise<void> {
   }
 }
 
+/** The disk reads the chunks that it lacks from another volume, and later from a second one. */
+export async function external(pair: Pair): Promise<void> {
+  const { machine } = await pair.format();
+  const check = async (what: string, options?: Options) => {
+    console.log(`  ${what}: ${await pair.sync(options)} bytes`);
+    await pair.assertEqual();
+    const name = `tmx_${pair.arrived}`;
+    const digests = await Promise.all(GROUPS.map((vg) => digestLv(machine.host, { vg, name })));
+    assert.equal(new Set(digests).size, 1);
+  };
+  for (const origin of ["first", "second"]) {
+    await machine.sh("lvremove -f $1; lvcreate -y -L 32m -n vm-100-disk-0 pve", DEVICE);
+    await pair.fill(24);
+    await machine.sh("lvconvert -y --type thin --thinpool pve/data --originname $1 $2", origin, DEVICE);
+    await check(`on the ${origin} origin`);
+    console.log(await machine.sh("dmsetup table pve-vm--100--disk--0; lvs -o name,origin,attr pve"));
+    await pair.write(30);
+    await check("increment");
+  }
+  await machine.sh("blkdiscard -f -l 8M $1; lvextend -L 40m $1", DEVICE);
+  await check("discarded and grown");
+  await check("lost base", { base: undefined, similar: `tmx_${pair.arrived}` });
+  await machine.sh("lvremove -f $1; lvcreate -y -V 40m -n vm-100-disk-0 pve/data", DEVICE);
+  await check("without an origin");
+}
+
 /** A container's file system is mounted, and has a file that it has not written to the disk. */
 export async function container(pair: Pair): Promise<void> {
   const { machine } = await pair.format();

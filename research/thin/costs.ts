@@ -108,7 +108,8 @@ export async function fragmented({ machine: { root, work } }: Pair, gib = 2048):
     .replaceAll("/dev/mapper/", `/${basename(work)}/`)
     .replace(
       /main\(.*\n$/,
-      () => "store_ranges(\\*STDOUT, open_metadata('pve/data', 0), 0, 2**50, map { +{ id => $_ } } @ARGV);",
+      () =>
+        "store_ranges(\\*STDOUT, open_metadata('pve/data', 0), 0, 2**50, map { +{ id => $_, backing => '' } } @ARGV);",
     );
   const commands = {
     "first sync": ["perl", "-e", script, "1"],

@@ -5,7 +5,7 @@
 
 import { parseArgs } from "node:util";
 import { runOk } from "../../scripts/run-ok.ts";
-import { container, copies, soak, trees } from "./copies.ts";
+import { container, copies, external, soak, trees } from "./copies.ts";
 import { againstZfs, fragmented, tenTimes, underSnapshot } from "./costs.ts";
 import {
   advice,
@@ -23,6 +23,7 @@ import { Pair } from "./pair.ts";
 
 const TRIALS: Readonly<Record<string, (pair: Pair, count?: number) => Promise<void>>> = {
   copies,
+  external,
   container,
   trees,
   "power-in-lvm": (pair) => insideLvm(pair, "power"),

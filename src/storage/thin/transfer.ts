@@ -148,9 +148,17 @@ function end(host: Host, args: Argv, signal: AbortSignal | undefined) {
   return { host, argv, signal, failure };
 }
 
-/** A checksum of a volume's size and contents, whatever its pool's chunks are. It reads all of the volume's data. */
-export function digestLv(host: Host, lv: LvName, signal?: AbortSignal): Promise<string> {
-  return ask(host, ["digest", lvPath(lv)], signal);
+/**
+ * A checksum of a volume's size and contents, whatever its pool's chunks are. It reads all data, or that in a range whose
+ * ends are multiples of 64 KiB, at idle priority. It fails if a sample of what the pool lists as empty has data.
+ */
+export function digestLv(
+  host: Host,
+  lv: LvName,
+  signal?: AbortSignal,
+  range?: readonly [from: number, to: number],
+): Promise<string> {
+  return ask(host, ["digest", lvPath(lv), ...(range ?? []).map(String)], signal);
 }
 
 /** How much of two volumes in one pool differs, in blocks of 4 KiB. It is 0 only if sizes and contents are equal. */
@@ -189,7 +197,7 @@ export async function wasWritten(host: Host, disk: LvName, snapshot: LvName): Pr
 /** These count as changes, because they activate volumes and reserve a snapshot of the metadata. */
 function ask(host: Host, args: Argv, signal?: AbortSignal): Promise<string> {
   const { argv, failure } = end(host, args, signal);
-  const what = `read ${args.slice(1).join(" and ")}`;
+  const what = `read ${args.filter((arg) => arg.includes("/")).join(" and ")}`;
   return host.change({ what, undo: "not needed", isDetail: true }, async (writer) => {
     const result = await writer.run(argv, { timeoutMs: READ_MS, ...(signal && { signal }) });
     if (result.exitCode !== 0 || !/^\w+\n$/.test(result.stdout)) throw failure(result);

@@ -40,7 +40,47 @@ sub each_span {
     });
 }
 
-sub span_sum { return pack('Q> a16', $_[0], Digest::SHA::sha512($_[1])) }
+# Both ends run the scripts of one node, and no checksum is stored, so a release may choose another function. OpenSSL's is
+# several times as fast as Perl's own, and Proxmox needs its module. Loading that takes longer than a small sync.
+my $sha256;
+
+sub span_sum {
+    $sha256 //= eval { require Net::SSLeay; Net::SSLeay->can('SHA256') } // \&Digest::SHA::sha256;
+    return pack('Q> a16', $_[0], $sha256->($_[1]));
+}
+
+# A checksum of a volume's size, and of its contents in a range.
+sub digest_of {
+    my ($volume, $from, $to) = @_;
+    $to = min($to // $volume->{size}, $volume->{size});
+    my $ranges = changed_ranges($from //= 0, { %$volume, size => $to });
+    # A sync may wait for the locks that are taken before and after this, so only the reading is idle.
+    push @cleanups, sub { output_of(qw(ionice -c 0 -p), $$) };
+    output_of(qw(ionice -c 3 -p), $$);
+    my $digest = Digest::SHA->new(256)->add(pack('Q>', $volume->{size}));
+    each_span($volume, with_sampled_gaps($volume, $from, $to, $ranges), sub { $digest->add(span_sum(@_)) });
+    return $digest->hexdigest;
+}
+
+# A transfer skips the same gaps as a digest, so data in them would be missing from a replica that passes for equal. This
+# reads the first span of the gaps, and about 500 others, which differ from run to run.
+sub with_sampled_gaps {
+    my ($volume, $at, $to, $ranges) = @_;
+    my ($to_skip, $most) = (0, ($to - $at) / $SPAN / 250);
+    return sub {
+        my @range = $ranges->();
+        my $end = $range[0] // $to;
+        while ($at + $to_skip < $end) {
+            $at += $to_skip;
+            die "$volume->{name} has data at byte $at, which its pool does not list, so no sync copies it\n"
+                if !is_zero(read_at($volume, $at, min($SPAN, $end - $at)));
+            $to_skip = $SPAN * (1 + int rand $most);
+        }
+        $to_skip -= $end - $at;
+        $at = $range[1];
+        return @range;
+    };
+}
 
 # Reports the kind, the offset and the contents of each run of blocks that differ.
 sub each_difference {

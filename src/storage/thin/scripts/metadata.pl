@@ -63,8 +63,9 @@ sub look_up {
 }
 
 # Reports the first chunk and the count of each difference, in order. A single volume is compared with an empty one.
+# Nodes outside the chunks from `$first` to before `$end` are not read, so the reports are only right within those.
 sub walk_trees {
-    my ($metadata, $report, @ids) = @_;
+    my ($metadata, $first, $end, $report, @ids) = @_;
     # These stacks hold what is left of each tree, as [key, value, is a node], with the lowest key on top.
     my ($new, $old) = ((map { [[0, look_up($metadata, 'root', $_) // die("no volume has ID $_\n"), 1]] } @ids), []);
     while (@$new || @$old) {
@@ -75,6 +76,7 @@ sub walk_trees {
             next;
         }
         my $key = min(map { $_ ? $_->[0] : () } $one, $other);
+        last if $key >= $end;
         my @lowest = grep { @$_ && $_->[-1][0] == $key } $new, $old;
         my @unread = grep { $_->[-1][2] } @lowest;
         if (!@unread) {
@@ -86,7 +88,9 @@ sub walk_trees {
             if ($is_inner || $one && $other) {
                 # The low bits of a mapping are a time.
                 my $shift = $is_inner ? 0 : 24;
-                push @$stack, map { [$keys->[$_], $values->[$_] >> $shift, $is_inner] } reverse 0 .. $#$keys;
+                my $skipped = 0;
+                $skipped++ while $skipped < $#$keys && $keys->[$skipped + 1] <= $first;
+                push @$stack, map { [$keys->[$_], $values->[$_] >> $shift, $is_inner] } reverse $skipped .. $#$keys;
             } elsif (@$keys && $keys->[-1] - $keys->[0] == $#$keys) {
                 $report->($keys->[0], scalar @$keys);
             } else {
@@ -103,6 +107,7 @@ sub changed_ranges {
     die "$volume->{name} and $base->{name} are in different pools\n" if $base && $base->{pool} ne $volume->{pool};
     local $ENV{TMPDIR} = '/var/tmp';
     open(my $file, '+>:raw', undef) or die "cannot create a file in /var/tmp: $!\n";
+    $_->{backing} //= backing_of($_) for $volume, $base // ();
     with_reservation($volume->{pool}, sub {
         my $metadata = open_metadata($volume->{pool}, $_[0]);
         # A base that was shrunk still shares the chunks beyond its end, but its copies do not have them.
@@ -117,9 +122,19 @@ sub changed_ranges {
     };
 }
 
+# Names what a volume shows where its tree has no chunk: '' for zeros, or the device of an external origin. Only the
+# kernel's table has that for a snapshot (docs/facts/lvm-thin.md#external-origins). Any other table matches no other volume.
+sub backing_of {
+    my ($volume) = @_;
+    my $table = output_of('dmsetup', 'table', device_name($volume->{name}));
+    return $table =~ /\A0 \d+ thin \d+:\d+ \d+ ?(\d+:\d+|)\s*\z/ ? $1 : $volume->{name};
+}
+
 sub store_ranges {
     my ($file, $metadata, $from, $to, @volumes) = @_;
     return if $from >= $to;
+    my ($backing, $other) = ((map { $_->{backing} } @volumes), '');
+    return print $file pack('Q2', $from, $to) if $backing ne $other;
     my ($first, $next) = (0, 0);
     my $store = sub {
         my ($start, $end) = (max($from, $first * $metadata->{chunk}), min($to, $next * $metadata->{chunk}));
@@ -134,6 +149,6 @@ sub store_ranges {
         }
         $next = $chunk + $count;
     };
-    walk_trees($metadata, $report, map { $_->{id} } @volumes);
+    walk_trees($metadata, (map { $_ / $metadata->{chunk} } $from, $to), $report, map { $_->{id} } @volumes);
     $store->();
 }

@@ -104,10 +104,8 @@ sub print_sums {
 }
 
 sub print_digest {
-    my ($volume) = open_volumes(O_RDONLY, @_);
-    my $digest = Digest::SHA->new(256)->add(pack('Q>', $volume->{size}));
-    each_span($volume, changed_ranges(0, $volume), sub { $digest->add(span_sum(@_)) });
-    print $digest->hexdigest, "\n";
+    my ($name, @range) = @_;
+    print digest_of(open_volumes(O_RDONLY, $name), @range), "\n";
 }
 
 sub print_differing {
@@ -162,6 +160,8 @@ sub print_written {
     my $report = output_of(@list);
     my ($pool, $id) = $report =~ /^ *\Q$name\E\|([^|]+)\|(\d+)\|/m or die "$name is not a thin volume\n";
     my $disk = { name => $name, id => $id, pool => $name =~ s{/.*}{/$pool}r, size => $base->{size} };
+    # A snapshot has the external origin of its disk.
+    $_->{backing} = '' for $disk, $base;
     my @first = changed_ranges(0, $disk, $base)->();
     print @first || output_of(@list) ne $report ? "yes\n" : "no\n";
 }

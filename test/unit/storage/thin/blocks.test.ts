@@ -153,3 +153,69 @@ test("a disk is compared with its snapshot without being activated or opened", a
   pool.mock("lvs", "cat lv/*; sed -i 's/$/-replaced/' lv/copy");
   expect(await written("copy")).toBe("yes\n");
 });
+
+/** The pool maps only the first chunk of "new", and none of "old". */
+function poolWithOrigins(ofOld: string | undefined, ofNew: string | undefined): FilePool {
+  const pool = poolWithCopy("empty");
+  pool.add("old", OLD, { chunks: [], external: ofOld });
+  pool.add("new", NEW, { chunks: [1], external: ofNew });
+  return pool;
+}
+
+test("what a volume shows of its external origin is copied and compared", async () => {
+  using pool = poolWithOrigins("9:1", "9:2");
+  await receive(pool, await send(pool, "empty"));
+  expect(pool.read("dev/pve/copy").equals(NEW)).toBe(true);
+  pool.add("copy", NEW);
+  expect((await pool.run("digest", "pve/new")).stdout).toBe((await pool.run("digest", "pve/copy")).stdout);
+});
+
+test.each([
+  ["the same external origin", "9:1", "9:1", CHUNK],
+  ["different external origins", "9:1", "9:2", NEW.length],
+  ["an external origin that is gone", "9:1", undefined, NEW.length],
+  ["tables that are not understood", "9:1 more", "9:1 more", NEW.length],
+])("the changes between volumes with %s", async (_, ofOld, ofNew, bytes) => {
+  using pool = poolWithOrigins(ofOld, ofNew);
+  expect((await pool.run("unshared", "pve/new", "pve/old")).stdout).toBe(`${bytes}\n`);
+});
+
+test.each([0, 20, 63])("a digest fails if chunk %d has data that the pool does not list", async (hidden) => {
+  using pool = new FilePool();
+  const data = Buffer.alloc(64 * CHUNK).fill(1, hidden * CHUNK + 5, hidden * CHUNK + 6);
+  pool.add("disk", data, { chunks: [0, 1, 2, 0, 0, 3] });
+  expect(await pool.run("digest", "pve/disk")).toMatchObject({
+    exitCode: 1,
+    stderr: expect.stringContaining(`has data at byte ${hidden * CHUNK}`),
+  });
+});
+
+test("the digest of a range covers exactly that range, and reads only its part of the metadata", async () => {
+  using pool = poolWithCopy("empty");
+  const digest = (name: string, from: number, to: number) =>
+    pool.run("digest", `pve/${name}`, String(from * CHUNK), String(to * CHUNK));
+  const isEqual = async (from: number, to: number) =>
+    (await digest("old", from, to)).stdout === (await digest("new", from, to)).stdout;
+  const answers = [await isEqual(1, 17), await isEqual(1, 18), await isEqual(35, 63), await isEqual(36, 63)];
+  expect([...answers, await isEqual(36, 999)]).toEqual([true, false, false, true, false]);
+  // Blocks 2 and 16 are the first and the last leaf of "old".
+  const metadata = pool.read("dev/mapper/pve-data_tmeta");
+  for (const leaf of [2, 16]) metadata.fill(9, leaf * 4096 + 70, leaf * 4096 + 74);
+  pool.write("dev/mapper/pve-data_tmeta", metadata);
+  const results = [await digest("old", 3, 40), await digest("old", 4, 61), await digest("old", 40, 62)];
+  expect(results.map(({ exitCode }) => exitCode)).toEqual([1, 0, 1]);
+});
+
+test("a digest reads at idle priority, but holds no lock at that priority", async () => {
+  using pool = new FilePool();
+  pool.add("tmx", OLD);
+  pool.mock("ionice", "");
+  pool.write("open", "0");
+  await pool.run("digest", "pve/tmx");
+  expect(String(pool.read("log")).match(/release|ionice -c \d|-an/g)).toEqual([
+    "release",
+    "ionice -c 3",
+    "ionice -c 0",
+    "-an",
+  ]);
+});

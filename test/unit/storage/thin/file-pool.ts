@@ -19,12 +19,22 @@ const MOCKS = {
   vgcfgbackup: 'cp group "$3"',
   dmsetup: `case "$1 $4" in
     status*) echo "0 9 thin-pool 7 $(cat use) $(cat held) rw";;
-    table*) echo "0 9 thin-pool 1:1 1:2 128 0 0";;
+    table*) cat "table/$2";;
     info*) cat "$5";;
     *reserve*) echo 1 >held;;
     *release*) echo - >held;;
   esac`,
 };
+
+interface VolumeOptions {
+  readonly tags?: string;
+  readonly size?: number;
+  readonly transaction?: number;
+  /** The pool's chunk for each of the volume's, or 0 for none. By default they follow from the contents. */
+  readonly chunks?: readonly number[];
+  /** The device number of its external origin. */
+  readonly external?: string | undefined;
+}
 
 /**
  * The pool pve/data as plain files, for the real scripts: the volumes, metadata in the kernel's format, and mocks of
@@ -35,8 +45,14 @@ export class FilePool {
   private readonly blocks: Buffer[] = [Buffer.alloc(0), Buffer.alloc(0)];
   private readonly nodes = new Map<string, number>();
   private readonly roots: Entry[] = [];
+  readonly chunk: number;
+  /** Perl code that precedes each script. */
+  prelude = "";
 
-  constructor() {
+  constructor({ chunk = CHUNK, isZeroing = true } = {}) {
+    this.chunk = chunk;
+    const features = isZeroing ? "0" : "1 skip_block_zeroing";
+    this.write("table/pve-data-tpool", `0 9 thin-pool 1:1 1:2 ${chunk / 512} 0 ${features}\n`);
     for (const [name, script] of Object.entries(MOCKS)) this.mock(name, script);
     for (const name of ["log", "run/x", "var/lib/x", "dev/mapper/pve-data-tpool"]) this.write(name, "");
     for (const [name, text] of Object.entries({
@@ -66,15 +82,15 @@ export class FilePool {
   }
 
   /** Thin IDs count from 1. With a smaller `size`, the volume has been shrunk and keeps its mappings. */
-  add(name: string, data: Buffer, { tags = `id=${name}`, size = data.length, transaction = 7 } = {}): void {
+  add(name: string, data: Buffer, options: VolumeOptions = {}): void {
+    const { tags = `id=${name}`, size = data.length, transaction = 7, chunks, external = "" } = options;
     const id = this.roots.length + 1;
     this.write(`dev/pve/${name}`, data.subarray(0, size));
     this.write(`lv/${name}`, `  pve/${name}|data|${id}|Vri-aotz-k|${tags}\n`);
-    const mappings: Entry[] = [];
-    for (let at = 0; at < data.length; at += CHUNK) {
-      const chunk = data.subarray(at, at + CHUNK);
-      if (chunk.some(Boolean)) mappings.push([at / CHUNK, Bun.hash.crc32(chunk) * 2 ** 24]);
-    }
+    this.write(`table/pve-${name.replaceAll("-", "--")}`, `0 ${size / 512} thin 1:3 ${id} ${external}\n`);
+    const mappings = (chunks ?? this.chunksOf(data)).flatMap((one, at): Entry[] =>
+      one ? [[at, one * 2 ** 24]] : [],
+    );
     this.roots.push([id, this.tree(mappings)]);
     const [root, details] = [this.tree(this.roots), this.tree([[id, 0, transaction, 0]])];
     const fields: Entry[] = [
@@ -82,10 +98,17 @@ export class FilePool {
       [40, 2],
       [320, root],
       [328, details],
-      [336, CHUNK / 512],
+      [336, this.chunk / 512],
     ];
     for (const number of [0, 1]) this.blocks[number] = block(number, 160_774, 0, fields);
     this.write("dev/mapper/pve-data_tmeta", Buffer.concat(this.blocks));
+  }
+
+  private chunksOf(data: Buffer): number[] {
+    return Array.from({ length: Math.ceil(data.length / this.chunk) }, (_, at) => {
+      const chunk = data.subarray(at * this.chunk, (at + 1) * this.chunk);
+      return chunk.some(Boolean) ? Bun.hash.crc32(chunk) : 0;
+    });
   }
 
   /** Nodes hold four entries, so that small volumes have deep trees. */
@@ -107,7 +130,7 @@ export class FilePool {
 
   /** The script can reach neither this machine's devices nor its LVM. Not every file system has direct I/O. */
   argv(program: typeof THIN_BLOCKS, ...args: string[]): Argv {
-    const script = program[2]
+    const script = (this.prelude + program[2])
       .replace(/(?<=['"])\/(?=dev\/(?!null)|run|var\/lib)/g, `${this.dir}/`)
       .replace(":/usr/sbin:/sbin", "")
       .replace("Fcntl::O_DIRECT()", "0");
