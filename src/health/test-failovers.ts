@@ -154,7 +154,11 @@ const OVERDUE_MS = 24 * 3_600_000;
 
 function overdue({ nextTests, testQueue }: ScheduledTests): Finding[] {
   const isLate = (ms: number) => clock.now() - ms > OVERDUE_MS;
-  const nodes = [...new Set(testQueue.filter(({ queuedMs }) => isLate(queuedMs)).map(({ on }) => on))];
+  // The comparison of a large disk may take days.
+  const isReading = (node: string) =>
+    testQueue.some(({ on, comparison }) => on === node && comparison && !isLate(comparison.atMs));
+  const late = testQueue.filter(({ on, queuedMs }) => isLate(queuedMs) && !isReading(on));
+  const nodes = [...new Set(late.map(({ on }) => on))];
   if (nodes.length === 0 && !isLate(nextRunMs(nextTests.schedule, nextTests.afterMs))) return [];
   return [
     {

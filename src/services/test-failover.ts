@@ -8,7 +8,7 @@ import { clusterObstacle, lackOfRoom, shortage } from "../guests/scheduled-tests
 import {
   beginRound,
   dutiesOf,
-  editTests,
+  editQueued,
   isWanted,
   recordResults,
   resultOf,
@@ -76,7 +76,7 @@ const MOST_ATTEMPTS = 3;
 async function testQueued(
   cluster: Cluster,
   guarded: Cluster,
-  { guest: id, attempts }: QueuedTest,
+  { guest: id, attempts, comparison }: QueuedTest,
   last: TestResult | undefined,
 ): Promise<TestResult | undefined> {
   const { here } = cluster;
@@ -88,22 +88,26 @@ async function testQueued(
     return skip("it was moved, changed or deleted before its turn");
   const busy = await findHindrance(config, "test", guest);
   if (busy) return skip(busy.why);
-  const lack = await lackOfRoom(cluster, guest);
-  if (lack !== undefined) return withComparison(cluster, guest, skip(lack));
+  const begin = async () => {
+    await editQueued(guarded, id, "the start of the test", { attempts: attempts + 1 });
+    await syncNode(here);
+  };
+  const lack = comparison ? undefined : await lackOfRoom(cluster, guest);
+  const withoutClone = lack === undefined ? comparison : { boot: skip(lack) };
+  if (withoutClone) {
+    await begin();
+    return withComparison(cluster, guarded, guest, withoutClone);
+  }
   const disturbance = await watchFor(cluster, guest);
   const {
     testable: [planned],
     results,
   } = await sortOut(cluster, guest.home, [guest], [here]);
   if (!planned) return results[0];
-  await editTests(guarded, `record the start of the test of guest ${id}`, (tests) => {
-    const count = (one: QueuedTest) => (one.guest === id ? { ...one, attempts: attempts + 1 } : one);
-    return tests && { ...tests, testQueue: tests.testQueue.map(count) };
-  });
-  await syncNode(here);
+  await begin();
   // A slow guest gets the time that it has needed, for example in a test by hand with --boot-timeout.
   const result = await boot(cluster, planned, Math.max(BOOT_MS, 2 * (last?.startMs ?? 0)), disturbance);
-  return result && withComparison(cluster, guest, result);
+  return result && withComparison(cluster, guarded, guest, { boot: result });
 }
 
 /** Returns a reason to give way. */

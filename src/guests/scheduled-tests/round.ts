@@ -4,6 +4,7 @@ import { clock } from "../../host/clock.ts";
 import type { Cluster } from "../../model/cluster.ts";
 import {
   NO_TEST_TAG,
+  type QueuedTest,
   type ScheduledTests,
   TESTS_STATE,
   type TestResult,
@@ -28,7 +29,10 @@ export async function dutiesOf(cluster: Cluster, node: string, tests: ScheduledT
     isRoundDue: next !== undefined && nextRunMs(next.schedule, next.afterMs) <= clock.now(),
     /** The last round was recorded by a clock that was far ahead. A smaller error only delays the next one. */
     isClockBehind: next !== undefined && next.afterMs > clock.now() + DAY_MS,
-    own: queue.filter(({ on }) => on === node),
+    /** A comparison may take days, so after an interruption it lets the other guests go first. */
+    own: queue
+      .filter(({ on }) => on === node)
+      .sort((a, b) => Number(a.comparison !== undefined) - Number(b.comparison !== undefined)),
     /** The entries of nodes that are offline or have been removed. */
     orphaned: next ? queue.filter(({ on }) => !online.includes(on)) : [],
   };
@@ -40,6 +44,18 @@ export function editTests(
   update: (tests: ScheduledTests | undefined) => ScheduledTests | undefined,
 ): Promise<void> {
   return cluster.state(TESTS_STATE).update({ what, undo: "tailmox config unset test-failover" }, update);
+}
+
+export function editQueued(
+  cluster: Cluster,
+  guest: string,
+  what: string,
+  change: Partial<QueuedTest>,
+): Promise<void> {
+  return editTests(cluster, `record ${what} of guest ${guest}`, (tests) => {
+    const edit = (one: QueuedTest) => (one.guest === guest ? { ...one, ...change } : one);
+    return tests && { ...tests, testQueue: tests.testQueue.map(edit) };
+  });
 }
 
 export function isWanted(guest: GuestSetup): boolean {

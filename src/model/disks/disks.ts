@@ -166,8 +166,8 @@ export const driver = {
     if (guest.pools.some(isThin)) await promote(cluster, node, guest, options);
   },
   /** ZFS checks its own data. */
-  verify: async (cluster: Cluster, guest: GuestSetup, target: string, mustStop: () => Promise<boolean>) =>
-    guest.pools.some(isThin) ? verifyReplica(cluster, guest, target, mustStop) : "needless",
+  verify: async (...args: Parameters<typeof verifyReplica>) =>
+    args[1].pools.some(isThin) ? verifyReplica(...args) : "needless",
   findLeftOver,
 };
 

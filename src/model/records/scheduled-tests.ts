@@ -47,16 +47,6 @@ export function formatTestFailover({ guests }: TestFailover): string {
   return `${count}${good.length === 1 ? "" : ", each"} within ${slowest} s, with data up to ${longTime(Math.max(...good.map(({ ageMs }) => ageMs)))} old`;
 }
 
-const queuedJson = z.object({
-  guest,
-  /** The node on which a failover would start the guest, and which therefore tests it. */
-  on: nodeName,
-  queuedMs: z.number(),
-  /** How often its test has begun without coming to a result. */
-  attempts: z.number(),
-});
-export type QueuedTest = z.output<typeof queuedJson>;
-
 const resultJson = z.object({
   guest,
   outcome: z.enum(["passed", "failed", "skipped"]),
@@ -69,6 +59,35 @@ const resultJson = z.object({
   isDamaged: z.boolean().optional(),
 });
 export type TestResult = z.output<typeof resultJson>;
+
+/** A comparison that has taken a while, and goes on from here after an interruption. */
+const comparisonJson = z.object({
+  /** The result of the clone, which does not boot again. */
+  boot: resultJson,
+  atMs: z.number(),
+  /** By the node that has the replica. */
+  replicas: z.record(
+    nodeName,
+    z.object({
+      /** How far each volume has been found equal, in bytes. */
+      read: z.record(z.string(), z.number()),
+      failure: line.optional(),
+      isDamaged: z.boolean().optional(),
+    }),
+  ),
+});
+export type OpenComparison = z.output<typeof comparisonJson>;
+
+const queuedJson = z.object({
+  guest,
+  /** The node on which a failover would start the guest, and which therefore tests it. */
+  on: nodeName,
+  queuedMs: z.number(),
+  /** How often its test has begun without coming to a result, or further in its comparison. */
+  attempts: z.number(),
+  comparison: comparisonJson.optional(),
+});
+export type QueuedTest = z.output<typeof queuedJson>;
 
 /** Format 6 has recorded damage only in the message. */
 export function hasFoundDamage({ isDamaged, message }: TestResult): boolean {

@@ -19,8 +19,10 @@ interface Part {
   readonly isLast: boolean;
 }
 
+/** How long each digest takes in a simulation. */
+export const readTimes = new WeakMap<object, number>();
+
 const TRANSFER_MS = 2_000;
-const SLOW_READ_MS = 35 * 60_000;
 const NO_ROOM = 28;
 const CHECKPOINT = "tmx.copy.at=";
 
@@ -202,12 +204,17 @@ export const programs: Record<string, Program> = {
       Object.assign(user, { isAlive: false });
     return "";
   },
-  async "volumes.pl"({ node, sleep, args: [verb, path = "", otherPath] }) {
+  async "volumes.pl"({ node, sleep, args: [verb, path = "", otherPath, to] }) {
+    if (verb === "digest") {
+      const { size, data } = lvOn(node, path);
+      assertNotReserved(node, lvOn(node, path));
+      if (readTimes.has(node.world)) await sleep(readTimes.get(node.world) ?? 0);
+      const range = data.slice(Number(otherPath ?? 0) / WRITE_BYTES, Number(to ?? Infinity) / WRITE_BYTES);
+      return `${Bun.hash(JSON.stringify([size, range])).toString(16)}\n`;
+    }
     const [volume, other] = [lvOn(node, path), otherPath ? lvOn(node, otherPath) : undefined];
     assertNotReserved(node, volume);
     const blocks = differences(volume.data, other?.data ?? []);
-    if (verb === "digest" && slowLinks.has(node.world)) await sleep(SLOW_READ_MS);
-    if (verb === "digest") return `${Bun.hash(JSON.stringify([volume.size, volume.data])).toString(16)}\n`;
     if (verb === "written") return unsharedBytes(volume, other) > 0 ? "yes\n" : "no\n";
     if (verb === "needed") return `${bytesOf(written(blocks))}\n`;
     if (verb === "differ") return `${bytesOf(blocks) + Math.abs(volume.size - (other?.size ?? 0))}\n`;

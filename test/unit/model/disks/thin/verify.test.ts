@@ -1,7 +1,7 @@
 import { expect, test } from "bun:test";
 import { driver } from "../../../../../src/model/disks/disks.ts";
 import { readSetup } from "../../../../../src/pve/guests/guest.ts";
-import { slowLinks } from "../../../../sim/programs/zfs-streams.ts";
+import { readTimes } from "../../../../sim/programs/thin-streams.ts";
 import { killAtSomeChanges, type Simulator } from "../../../../sim/simulator.ts";
 import { lvOn } from "../../../../sim/thin-pools.ts";
 import { errorOf, failing, failover, records } from "../../../guests/failover/on-simulator.ts";
@@ -63,6 +63,6 @@ it("a failover names the damage, the intact disks are saved, and the reverse syn
 
 it("a comparison may read for more than half an hour", async (sim) => {
   await add(sim, { disks: ["local-lvm"] });
-  slowLinks.add(sim);
+  readTimes.set(sim, 35 * 60_000);
   expect(await verify(sim)).toBe("equal");
 });
