@@ -4,6 +4,7 @@ import { declareReading } from "../../host/read-only.ts";
 import type { RunResult } from "../../host/run.ts";
 import { unreached } from "../../host/ssh.ts";
 import blocks from "./scripts/blocks.pl" with { type: "text" };
+import compress from "./scripts/compress.pl" with { type: "text" };
 import device from "./scripts/device.pl" with { type: "text" };
 import freed from "./scripts/freed.pl" with { type: "text" };
 import lvm from "./scripts/lvm.pl" with { type: "text" };
@@ -19,7 +20,7 @@ export const RUN_LVM = program("run_lvm", [lvm]);
 export const REPAIR_POOL = program("repair_pool", [lvm, pool, device, metadata, repair]);
 
 /** Reads and writes the contents of volumes. scripts/volumes.pl lists its commands. */
-export const THIN_BLOCKS = program("run_verb", [lvm, pool, device, metadata, blocks, volumes]);
+export const THIN_BLOCKS = program("run_verb", [lvm, pool, device, metadata, compress, blocks, volumes]);
 
 /** Takes VG/POOL, and measures sets of volumes. It activates nothing, and releases the metadata that it reserves. */
 export const MEASURE_FREED = declareReading(program("print_freed", [lvm, pool, device, metadata, freed]));

@@ -10,9 +10,12 @@ use Digest::SHA ();
 my $BLOCK = 4096;
 # Checksums cover this much. Every chunk size is a multiple of it.
 my $SPAN = 65536;
-my $ZEROS = "\0" x $PIECE;
+# Perl shares these when it passes them on.
+my %zeros_of = map { $_ => "\0" x $_ } $BLOCK, $SPAN, $PIECE;
 
-sub is_zero { return $_[0] eq substr($ZEROS, 0, length $_[0]) }
+sub zeros { return $zeros_of{ $_[0] } // "\0" x $_[0] }
+
+sub is_zero { return $_[0] eq zeros(length $_[0]) }
 
 sub each_piece {
     my ($start, $end, $visit) = @_;
@@ -32,12 +35,16 @@ sub each_read {
 
 sub each_span {
     my ($volume, $ranges, $visit) = @_;
-    each_read($volume, $ranges, sub {
-        for (my $at = 0; $at < length $_[1]; $at += $SPAN) {
-            my $span = substr($_[1], $at, $SPAN);
-            $visit->($_[0] + $at, $span) if !is_zero($span);
+    my $buffer = new_buffer();
+    my $visit_spans = sub {
+        my ($start, $length) = @_;
+        read_into($buffer, $volume, $start, $length);
+        for (my $at = 0; $at < $length; $at += $SPAN) {
+            my $span = substr($buffer->{bytes}, $buffer->{start} + $at, min($SPAN, $length - $at));
+            $visit->($start + $at, $span) if !is_zero($span);
         }
-    });
+    };
+    while (my @range = $ranges->()) { each_piece(@range, $visit_spans) }
 }
 
 # Both ends run the scripts of one node, and no checksum is stored, so a release may choose another function. OpenSSL's is
@@ -86,6 +93,9 @@ sub with_sampled_gaps {
 sub each_difference {
     my ($offset, $new, $old, $report) = @_;
     return if $new eq $old;
+    # Most pieces of a first sync have no block that even begins with zeros.
+    return $report->('D', $offset, $new)
+        if length($new) % $BLOCK == 0 && is_zero($old) && !grep { !$_ } unpack("(Q x@{[$BLOCK - 8]})*", $new);
     my $kinds = '';
     for (my $at = 0; $at < length $new; $at += $BLOCK) {
         my $block = substr($new, $at, $BLOCK);
@@ -101,22 +111,17 @@ sub each_difference {
 
 sub read_base {
     my ($base, $at, $length) = @_;
-    return $base && $at < $base->{size} ? read_at($base, $at, $length) : substr($ZEROS, 0, $length);
+    return $base && $at < $base->{size} ? read_at($base, $at, $length) : zeros($length);
 }
 
-my ($compressor, $stream_crc, $unreported, @zeros) = (undef, 0, 0);
+my ($stream_crc, $unreported, @zeros) = (0, 0);
 
 sub put {
     my ($kind, $at, $length, $data) = (@_, '');
-    $compressor or open($compressor, '|-:raw', qw(zstd -q -3 --single-thread)) or die "cannot run zstd: $!\n";
     my $head = pack('a Q> Q>', $kind, $at, $length);
     $stream_crc = Compress::Raw::Zlib::crc32($_, $stream_crc) for $head, $data;
-    print $compressor $head, pack('N', $stream_crc), $data or die "cannot write to zstd: $!\n";
-}
-
-sub flush_stream {
-    close($compressor) or die "zstd failed\n";
-    undef $compressor;
+    write_stream($_) for $head . pack('N', $stream_crc), $data;
+    adapt_level();
 }
 
 # Neighbouring zeros are joined, because the target can only discard whole chunks.
@@ -209,14 +214,15 @@ sub decompressed_input {
     pipe(my $compressed, my $to_zstd) or die "cannot create a pipe: $!\n";
     my $relay = child(sub {
         close($_) for $compressed, \*STDOUT;
-        $to_zstd->autoflush;
+        enlarge_pipe($_) for \*STDIN, $to_zstd;
         while (is_readable(\*STDIN, 180) or die "the sender has been silent for three minutes\n") {
             sysread(STDIN, my $data, $PIECE) or last;
-            print $to_zstd $data;
+            syswrite($to_zstd, $data) == length $data or last;
         }
     });
     push @cleanups, sub { kill('TERM', $relay) };
     pipe(my $plain, my $from_zstd) or die "cannot create a pipe: $!\n";
+    enlarge_pipe($plain);
     child(sub {
         open(STDIN, '<&', $compressed) && open(STDOUT, '>&', $from_zstd) or die "$!\n";
         become(qw(zstd -q -d));
@@ -235,7 +241,7 @@ sub write_data {
         # Without zeroing, the rest of a new chunk would show old data of other volumes. A new chunk reads as zeros.
         my ($is_empty, @whole) = (1, $start, min($start + $chunk, $volume->{size}));
         each_piece(@whole, sub { $is_empty &&= is_zero(read_at($volume, @_)) });
-        each_piece(@whole, sub { write_at($volume, $_[0], substr($ZEROS, 0, $_[1])) }) if $is_empty;
+        each_piece(@whole, sub { write_at($volume, $_[0], zeros($_[1])) }) if $is_empty;
     }
     write_at($volume, $at, $data);
 }
@@ -251,7 +257,7 @@ sub write_zeros {
     }
     each_piece($at, $at + $length, sub {
         my ($start, $data) = ($_[0], read_at($volume, @_));
-        each_difference($start, $data, substr($ZEROS, 0, $_[1]), sub { write_data($volume, $_[1], "\0" x length $_[2]) });
+        each_difference($start, $data, zeros($_[1]), sub { write_data($volume, $_[1], zeros(length $_[2])) });
     });
 }
 

@@ -45,12 +45,14 @@ export class FilePool {
   private readonly blocks: Buffer[] = [Buffer.alloc(0), Buffer.alloc(0)];
   private readonly nodes = new Map<string, number>();
   private readonly roots: Entry[] = [];
-  readonly chunk: number;
+  private readonly chunk: number;
+  private readonly capacity: number;
   /** Perl code that precedes each script. */
   prelude = "";
 
-  constructor({ chunk = CHUNK, isZeroing = true } = {}) {
-    this.chunk = chunk;
+  /** By default a node holds four entries, so that small volumes have deep trees. The kernel's hold 252. */
+  constructor({ chunk = CHUNK, isZeroing = true, capacity = 4 } = {}) {
+    [this.chunk, this.capacity] = [chunk, capacity];
     const features = isZeroing ? "0" : "1 skip_block_zeroing";
     this.write("table/pve-data-tpool", `0 9 thin-pool 1:1 1:2 ${chunk / 512} 0 ${features}\n`);
     for (const [name, script] of Object.entries(MOCKS)) this.mock(name, script);
@@ -111,19 +113,24 @@ export class FilePool {
     });
   }
 
-  /** Nodes hold four entries, so that small volumes have deep trees. */
   private tree(entries: readonly Entry[], flags = 2): number {
-    if (entries.length > 4) {
+    const { capacity } = this;
+    if (entries.length > capacity) {
       const children = entries.flatMap(([key], at): Entry[] =>
-        at % 4 ? [] : [[key, this.tree(entries.slice(at, at + 4), flags)]],
+        at % capacity ? [] : [[key, this.tree(entries.slice(at, at + capacity), flags)]],
       );
       return this.tree(children, 1);
     }
     const number = this.nodes.get(`${flags} ${entries}`) ?? this.blocks.length;
     this.nodes.set(`${flags} ${entries}`, number);
     this.blocks[number] ??= block(number, 121_107, flags, [
-      [16, entries.length + 4 * 2 ** 32, 8 * ((entries[0]?.length ?? 2) - 1), ...entries.map(([key]) => key)],
-      [64, ...entries.flatMap(([, ...value]) => value)],
+      [
+        16,
+        entries.length + capacity * 2 ** 32,
+        8 * ((entries[0]?.length ?? 2) - 1),
+        ...entries.map(([key]) => key),
+      ],
+      [32 + 8 * capacity, ...entries.flatMap(([, ...value]) => value)],
     ]);
     return number;
   }

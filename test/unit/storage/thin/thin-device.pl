@@ -1,3 +1,4 @@
+#!/usr/bin/perl
 # Makes the file that volumes.pl writes behave like a thin volume. thin-host.ts puts this in front of the script, after
 # the variable $DEVICE. The file "mapped" has a digit for each chunk, and "behind" what the volume shows without one.
 use strict;
