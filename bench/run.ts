@@ -17,6 +17,7 @@ const BENCHES: Readonly<Record<string, () => Promise<() => Promise<unknown>>>> =
   bandwidth: async () => (await import("./bandwidth.ts")).benchBandwidth,
   copy: async () => (await import("./copy.ts")).benchCopy,
   thin: async () => (await import("./thin.ts")).benchThin,
+  "thin-speed": async () => (await import("./thin-speed.ts")).benchThinSpeed,
   failover: async () => (await import("./failover.ts")).benchFailover,
   restore: async () => (await import("./restore.ts")).benchRestore,
   idle: async () => (await import("./idle/idle.ts")).benchIdle.bind(undefined, "zfs"),
@@ -31,8 +32,8 @@ if (unknown.length > 0) {
   console.error(`No bench called ${unknown.join(", ")}.  Names: ${Object.keys(BENCHES).join(", ")}`);
   process.exit(2);
 }
-// The simulator needs no lab, and a running lab has been set up.
-if (asked.join() !== "many-guests" && !process.env.TAILMOX_BENCH_LAB)
+// These two need no lab, and a running lab has been set up.
+if (!["many-guests", "thin-speed"].includes(asked.join()) && !process.env.TAILMOX_BENCH_LAB)
   await ensureSetup(progressOnStderr(), [{ release: "pve8" }, { release: "pve9" }]);
 for (const [name, load] of Object.entries(BENCHES)) {
   if (asked.length > 0 && !asked.includes(name)) continue;
