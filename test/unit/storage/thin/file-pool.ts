@@ -136,7 +136,7 @@ export class FilePool {
   }
 
   /** The script can reach neither this machine's devices nor its LVM. Not every file system has direct I/O. */
-  argv(program: typeof THIN_BLOCKS, ...args: string[]): Argv {
+  argv(program: readonly [string, string, string, "--"], ...args: string[]): Argv {
     const script = (this.prelude + program[2])
       .replace(/(?<=['"])\/(?=dev\/(?!null)|run|var\/lib)/g, `${this.dir}/`)
       .replace(":/usr/sbin:/sbin", "")
