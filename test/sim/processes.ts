@@ -5,6 +5,12 @@ import type { Process, SimNode } from "./world.ts";
 const processList = (): Process[] => [];
 const FIRST_PID = 1_000;
 
+export function pidOf(node: SimNode, process: Process): number {
+  const list = node.remember(processList);
+  if (!list.includes(process)) list.push(process);
+  return FIRST_PID + list.indexOf(process);
+}
+
 /** The commands that have taken the run lock. */
 export const commandList = (): Process[] => [];
 
@@ -18,7 +24,6 @@ export function processFile(node: SimNode, caller: Process, path: string): strin
   const name = /^\/proc\/(self|\d+)\/stat$/.exec(path)?.[1];
   if (name === undefined) return undefined;
   const list = node.remember(processList);
-  if (name === "self" && !list.includes(caller)) list.push(caller);
-  const pid = name === "self" ? FIRST_PID + list.indexOf(caller) : Number(name);
+  const pid = name === "self" ? pidOf(node, caller) : Number(name);
   return list[pid - FIRST_PID]?.isAlive ? `${pid} (tailmox) S ${"0 ".repeat(20)}` : undefined;
 }

@@ -11,8 +11,10 @@ import { bytesOnlyIn } from "../blocks.ts";
 import type { Database } from "../database.ts";
 import { replicableOf } from "../guest-needs.ts";
 import { assertStreamFits, freeBytesOn } from "../pool-space.ts";
+import { pidOf } from "../processes.ts";
 import { assertActive } from "../storage-status.ts";
 import { datasetOf, storageOf } from "../storages.ts";
+import { crossUplink, fillerOf } from "../uplink.ts";
 import { Exit, type Program, type SimNode, type Snapshot, type Volume } from "../world.ts";
 import {
   addSnapshot,
@@ -35,6 +37,9 @@ interface JobState {
   readonly last_try?: number;
   readonly fail_count?: number;
   readonly error?: string | undefined;
+  /** The process of a run that is under way, and its start time. */
+  readonly pid?: number | undefined;
+  readonly ptime?: number | undefined;
 }
 type States = Record<string, Record<string, JobState>>;
 
@@ -127,13 +132,14 @@ export async function runJob(source: SimNode, job: Section): Promise<void> {
   await pause(source, 1_000);
   const started = world.seconds;
   const { last_sync: lastSync = 0, fail_count: failures = 0 } = stateOf(source, job);
-  setState(source, job, { last_try: started });
+  setState(source, job, { last_try: started, pid: pidOf(source, source.system), ptime: 0 });
+  const ended = { pid: undefined, ptime: undefined };
   world.log.push(`${source.name}: (replication job ${job.id} runs to ${setting(job, "target")})`);
   const log = `/var/log/pve/replicate/${job.id}`;
   source.files.delete(log);
   try {
     await replicate(source, world.node(setting(job, "target") ?? ""), job, lastSync, started);
-    setState(source, job, { last_sync: started, fail_count: 0, error: undefined });
+    setState(source, job, { ...ended, last_sync: started, fail_count: 0, error: undefined });
   } catch (error) {
     if (!(error instanceof Exit)) throw error;
     source.files.set(log, `2026-01-05 12:00:00 ${job.id}: ${error.message}\n`);
@@ -143,7 +149,7 @@ export async function runJob(source: SimNode, job: Section): Promise<void> {
       : /being held|dependent clones/.test(error.message)
         ? `command 'ssh -- pvesr prepare-local-job ${job.id}' failed: exit code 255`
         : error.message;
-    setState(source, job, { fail_count: failures + 1, error: message });
+    setState(source, job, { ...ended, fail_count: failures + 1, error: message });
     throw new Exit(message, 255);
   }
 }
@@ -197,6 +203,12 @@ async function replicate(
       const sent = volume.snapshots.slice(0, volume.snapshots.indexOf(snapshot) + 1);
       const known = sent.findIndex(({ name }) => name === bases[index]);
       const bytes = bytesOnlyIn(sent.slice(known + 1), [sent[known]]);
+      for (const chunk of fillerOf(source, bytes)) {
+        // The rate is in MB/s, and is the one that the job had when the run began.
+        const ms = chunk.length / (1_000 * Number(setting(job, "rate") ?? Infinity));
+        await Promise.all([crossUplink(chunk), pause(source, ms)]);
+        assertConnected();
+      }
       source.zfsSentBytes += Math.min(bytes, freeBytesOn(target));
       importVolume(target, datasets[index] ?? "", sent, bases[index]);
     }

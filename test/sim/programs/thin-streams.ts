@@ -2,12 +2,14 @@ import type { StreamingProcess } from "../../../src/host/host.ts";
 import { unsharedBytes, writeWhile } from "../blocks.ts";
 import { WRITE_BYTES } from "../pool-space.ts";
 import { assertClosed, type Lv, lvOn, thinPoolOn, usageOf } from "../thin-pools.ts";
+import { crossUplink, fillerOf, hasUplink } from "../uplink.ts";
 import { bytesIn, Exit, HOLE, type Process, type Program, type SimNode } from "../world.ts";
 import { slowLinks } from "./zfs-streams.ts";
 
 /*
  * What src/storage/thin/scripts/volumes.pl does. Each write is one block, and a stream names the blocks that differ, so it
- * gives wrong data on a wrong base. It has two parts with a checkpoint between them, where it can break off.
+ * gives wrong data on a wrong base. It has two parts with a checkpoint between them, where it can break off. On a
+ * limited uplink, each block is a part.
  */
 
 interface Part {
@@ -44,6 +46,8 @@ interface End {
   /** Returns the next line of the input, and throws at its end. */
   read(): Promise<string>;
   print(line: string): Promise<void>;
+  /** Waits until the reader has taken the chunk. */
+  fill(chunk: Uint8Array): Promise<void>;
 }
 
 function assertNotReserved(node: SimNode, { lv }: Lv): void {
@@ -57,6 +61,7 @@ async function send({
   open,
   read,
   print,
+  fill,
 }: End) {
   const openSealed = (name: string, tag: string) => {
     const volume = open(name);
@@ -70,12 +75,22 @@ async function send({
     on === "unknown" ? JSON.parse(await read()) : base ? openSealed(base, on).data : [];
   const blocks = differences(volume.data, old).filter(([at]) => at * WRITE_BYTES >= Number(offset));
   const half = Math.floor(blocks.length / 2);
-  const sendPart = async (some: Part["blocks"], isLast: boolean) => {
+  const sendPart = async (some: Part["blocks"], isLast: boolean, until = blocks[half]?.[0] ?? 0) => {
     const tags = [`tmx.copy.of=${identity}`, `tmx.copy.on=${on}`];
-    const until = blocks[half]?.[0] ?? 0;
     await print(JSON.stringify({ tags, size: volume.size, blocks: some, until, isLast } satisfies Part));
     thinPoolOn(node, volume.lv.pool).sentBytes += bytesOf(written(some));
   };
+  if (hasUplink(node)) {
+    for (const block of blocks) {
+      for (const [index, chunk] of [...fillerOf(node, bytesOf(written([block])))].entries()) {
+        await fill(chunk);
+        // This lets the receiver notice that it has been cut off.
+        if (index % 10 === 9) await print("");
+      }
+      await sendPart([block], false, block[0] + 1);
+    }
+    return sendPart([], true);
+  }
   await sendPart(blocks.slice(0, half), false);
   do {
     await node.world.clock.sleep(TRANSFER_MS);
@@ -117,22 +132,36 @@ const ENDS: Readonly<Record<string, (end: End) => Promise<void>>> = {
 class Pipe {
   isClosed = false;
   private text = "";
+  private filler: { readonly chunk: Uint8Array; taken(): void } | undefined;
   private changed = Promise.withResolvers<void>();
 
   /** Undefined closes it. */
   put(text: string | undefined): void {
     this.text += text ?? "";
     this.isClosed ||= text === undefined;
+    if (this.isClosed) this.filler?.taken();
     this.changed.resolve();
     this.changed = Promise.withResolvers();
   }
 
-  async *lines(): AsyncGenerator<Buffer, undefined> {
+  fill(chunk: Uint8Array): Promise<void> {
+    return new Promise((taken) => {
+      this.filler = { chunk, taken };
+      this.put("");
+    });
+  }
+
+  async *lines(): AsyncGenerator<Uint8Array, undefined> {
     while (this.text.includes("\n") || !this.isClosed) {
       const line = this.text.slice(0, this.text.indexOf("\n") + 1);
       this.text = this.text.slice(line.length);
+      const { filler } = this;
       if (line) yield Buffer.from(line);
-      else await this.changed.promise;
+      else if (filler) {
+        this.filler = undefined;
+        filler.taken();
+        yield filler.chunk;
+      } else await this.changed.promise;
     }
   }
 }
@@ -169,13 +198,14 @@ export function thinStream(
       if (!value) throw new Exit("the stream is incomplete");
       if (value.length === 1) return read();
       if (verb === "receive") caller.afterChange?.();
-      return value.toString();
+      return Buffer.from(value).toString();
     };
     const open = (path: string) => lvOn(node, path).lv.users.add(process) && lvOn(node, path);
     const print = (line: string) => assertAlive().then(() => output.put(`${line}\n`));
     const program = ENDS[verb];
     if (!program) throw new Error(`volumes.pl ${verb} is not simulated as a stream`);
-    await program({ node, args, open, read, print });
+    const fill = (chunk: Uint8Array) => assertAlive().then(() => output.fill(chunk));
+    await program({ node, args, open, read, print, fill });
     end(0);
   };
   connect()
@@ -190,7 +220,9 @@ export function thinStream(
     kill: () => end(143),
     closeInput: async () => input.put(undefined),
     async write(chunk) {
-      if (!input.isClosed) input.put(Buffer.from(chunk).toString());
+      const crossing = crossUplink(chunk);
+      if (crossing) await crossing;
+      else if (!input.isClosed) input.put(Buffer.from(chunk).toString());
       return !input.isClosed;
     },
   };

@@ -1,6 +1,7 @@
 import type { StreamingProcess } from "../../../src/host/host.ts";
 import { bytesOnlyIn } from "../blocks.ts";
 import { assertSpace, assertStreamFits, freeBytesOn, partialBytesOf } from "../pool-space.ts";
+import { crossUplink, fillerOf } from "../uplink.ts";
 import { Exit, type Program, type SimNode, type Snapshot, type Volume, type World } from "../world.ts";
 import { addSnapshot, destroyVolume, parseArgs, pathOf, rollBack, snapshotOn, volumeOn } from "./zfs.ts";
 
@@ -74,6 +75,10 @@ export function sendStream(connect: () => Promise<SimNode>, args: readonly strin
       yield Buffer.from(`${encoded(node, stream)}\n`);
       await node.world.clock.sleep(TRANSFER_MS);
       await connect();
+      for (const chunk of fillerOf(node, stream.bytes)) {
+        yield chunk;
+        await connect();
+      }
       while (slowLinks.has(node.world)) {
         node.remember(slowStreams).add(stream.guid);
         yield Buffer.from("\n");
@@ -105,6 +110,8 @@ export function receiveStream(
     ended,
     kill: () => undefined,
     async write(chunk) {
+      const crossing = crossUplink(chunk);
+      if (crossing) return crossing.then(() => true);
       try {
         const node = await connect();
         text += Buffer.from(chunk).toString();
