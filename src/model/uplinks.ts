@@ -52,6 +52,9 @@ export const NO_UPLINKS: Uplinks = { schemaVersion: 1, lines: {}, ways: [] };
  */
 const USED = 0.92;
 
+/** The share of a link's rate that a transfer gets (docs/evidence/README.md). */
+export const USABLE_SHARE = 0.83;
+
 /** The limits of a node in kbit/s: in total, and towards each other node. */
 export interface Shape {
   readonly total: number;

@@ -6,13 +6,21 @@ import { pollUntil } from "../host/run.ts";
 import { routinely } from "../host/unattended.ts";
 import type { Cluster } from "../model/cluster.ts";
 import { syncOnce } from "../model/disks/thin/run.ts";
+import type { SendOptions } from "../model/disks/thin/send.ts";
 import { fateOf } from "../model/disks/thin/service/follow.ts";
+import { queuedSync } from "../model/disks/thin/turn.ts";
 import { isBeingHandedOver } from "../model/records/migration.ts";
 import { RoomError } from "../model/storages/space.ts";
 import { lacksQuorum } from "../pve/membership.ts";
 import { guestOfJob, type ReplicationJob } from "../pve/replication/jobs.ts";
+import { nextRunMs } from "../pve/replication/schedule.ts";
 import { syncUnit } from "../pve/replication/thin-jobs.ts";
-import { readThinStates, type ThinState, updateThinState } from "../pve/replication/thin-state.ts";
+import {
+  type QueuedSync,
+  readThinStates,
+  type ThinState,
+  updateThinState,
+} from "../pve/replication/thin-state.ts";
 
 /** How long a command's run waits for a task of Proxmox, or for a node that has just booted. */
 const BUSY_MS = 120_000;
@@ -50,19 +58,35 @@ async function runJob(cluster: Cluster, id: string, isRequested: boolean): Promi
   const onWait = (why: string) => {
     reason = why;
   };
+  let queued: QueuedSync | undefined;
+  const onSchedule: SendOptions = {
+    kind: "current",
+    nextSyncMs: nextRunMs(job.schedule, startedMs),
+    onQueued(bytes, waitsFor) {
+      queued = queuedSync(job.guest, bytes, waitsFor);
+    },
+  };
   try {
-    const isForMove = isRequested && (await readThinStates(here, job.guest))[job.target]?.isForMove;
+    const state = (await readThinStates(here, job.guest))[job.target];
+    const isForMove = isRequested && state?.isForMove;
+    if (state?.queued) await updateThinState(here, job, () => ({ queued: undefined }));
     // It counts for one run, because such a run may displace the version from before an unusual change.
     if (isForMove) await updateThinState(here, job, () => ({ isForMove: undefined }));
     const attempt = async () => {
       await assertMayRun(cluster, job);
       return routinely(`job ${id} replicates guest ${job.guest}`, () =>
-        syncOnce(cluster, job, { mustStop, onWait, ...(isForMove && { purpose: "command" }) }),
+        syncOnce(cluster, job, {
+          mustStop,
+          onWait,
+          ...(!isRequested && onSchedule),
+          ...(isForMove && { purpose: "command" }),
+        }),
       );
     };
     const outcome = await pollUntil(BUSY_MS, 5_000, attempt, (one) => one !== "busy" || !isRequested);
     if (typeof outcome === "string") {
       if (await mustStop()) return;
+      if (queued) return await updateThinState(here, job, () => ({ queued, waitingSinceMs: undefined }));
       const { waitingSinceMs = clock.now() } = (await readThinStates(here, job.guest))[job.target] ?? {};
       if (isRequested || clock.now() - waitingSinceMs > PATIENCE_MS)
         throw cannotRun(job, reason, "wait for that to end, and check the other findings of tailmox doctor");

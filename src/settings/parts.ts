@@ -13,7 +13,7 @@ import { monitorFilesPart, monitorPart } from "../health/index.ts";
 import { shapingPart } from "../links/index.ts";
 import { corosyncPart, renewalPart, webPart } from "../membership/index.ts";
 import { releaseSteps } from "../model/activity/pauses.ts";
-import { zfsSamplesPart } from "../model/disks/disks.ts";
+import { transferLimitPart, zfsSamplesPart } from "../model/disks/disks.ts";
 import { masksPart } from "../model/parts/masks.ts";
 import type { Part } from "../model/parts/part.ts";
 import { protectionPart } from "../model/parts/protection.ts";
@@ -69,6 +69,7 @@ export const PARTS: readonly Part[] = [
   // Replication.
   replicationPart,
   replacedDisksPart,
+  transferLimitPart,
 
   // Restore points and test failovers.
   { ...restorePointsPart, units: ["tailmox-restore-points.service"] },

@@ -3,10 +3,12 @@
 import { counted, formatGuests } from "../format.ts";
 import { replicateAutomatically } from "../guests/index.ts";
 import type { Cluster } from "../model/cluster.ts";
-import { readShaping, readUplinks } from "../model/records/bandwidth.ts";
+import { readUplinks } from "../model/records/bandwidth.ts";
 import { hasNoReplicaTag } from "../model/replicas/remembered.ts";
-import { AUTO_REPLICATE, REPLICATE_RATE, REPLICATE_THIN } from "../model/settings/keys.ts";
+import { AUTO_REPLICATE, REPLICATE_THIN } from "../model/settings/keys.ts";
 import { canReplicate, nodesWithThin, nodesWithZfs } from "../model/storages/kinds.ts";
+import { ASSUMED_MBIT } from "../model/transfers/decide.ts";
+import { needsRate } from "../model/transfers/link.ts";
 import { expectedRate, formatRate, rateFlag } from "../model/uplinks.ts";
 import { isThin } from "../storage/volume-names.ts";
 import { atOneSite, type Facts, type Protected, type Setup, type Stage, type StageState } from "./stage.ts";
@@ -53,7 +55,7 @@ export const replicationStage: Stage = {
     return atOneSite(facts) ?? { state: "missing", detail: `not automatic; ${detail}` };
   },
   async prepare(setup, facts, guide) {
-    if (setup.options.willShape || !(await needsLimit(setup, facts))) return {};
+    if (setup.options.willShape || !(await needsRate(setup.cluster, facts.settings))) return {};
     const answer = await guide.text("Rate limit for replication, well below the slowest upload speed", {
       byDefault: `${await halfRate(setup, facts)}mbit`,
       whyNot: (rate) => rateFlag.safeParse(rate).error?.issues[0]?.message,
@@ -83,18 +85,13 @@ function whileAutomatic(guests: readonly Protected[], detail: string): StageStat
   return { state: isUsed ? "done" : "not needed", detail };
 }
 
-/** Without traffic shaping, only a limit leaves room for corosync. */
-async function needsLimit({ cluster }: Setup, { settings }: Facts): Promise<boolean> {
-  return settings.get(REPLICATE_RATE) === undefined && (await readShaping(cluster.here)) !== "ours";
-}
-
 async function halfRate({ cluster }: Setup, { sites }: Facts): Promise<number> {
   return Math.max(1, Math.floor((await slowestRate(cluster, [...sites.votes.keys()])) / 2));
 }
 
 async function chooseRate(setup: Setup, facts: Facts): Promise<number | undefined> {
   const { cluster, options, ui } = setup;
-  if (!(await needsLimit(setup, facts))) return undefined;
+  if (!(await needsRate(setup.cluster, facts.settings))) return undefined;
   if (!options.willShape) return options.limitMbit ?? halfRate(setup, facts);
   // The common plan estimates the transfer at the rate that shaping will allow.
   if (options.dryRun) return Math.max(1, await slowestRate(cluster, [...facts.sites.votes.keys()]));
@@ -102,9 +99,6 @@ async function chooseRate(setup: Setup, facts: Facts): Promise<number | undefine
   ui.progress.note(`!! Traffic shaping is not on, so replication is limited to ${formatRate(half)}.`);
   return half;
 }
-
-/** The upload of a modest home connection. */
-const ASSUMED_MBIT = 10;
 
 /** The rate of the slowest link between these nodes, in Mbit/s. */
 export async function slowestRate({ here }: Cluster, nodes: readonly string[]): Promise<number> {

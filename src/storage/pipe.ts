@@ -51,23 +51,27 @@ async function assertSucceeded({ host, argv, failure }: End, child: StreamingPro
   if (result.exitCode !== 0) throw failure?.(result) ?? storageFailure(host.name, argv, result);
 }
 
-/** Passes bytes on at no more than `mbit`, and reports them to `onBytes`. It does not catch up with a burst after a delay. */
+/**
+ * Passes bytes on at no more than `rate` in Mbit/s, which may change meanwhile, and reports them to `onBytes`. It does not
+ * catch up with a burst after a delay.
+ */
 export async function* paced(
   input: AsyncIterable<Uint8Array>,
-  mbit: number | undefined,
+  rate: number | undefined | (() => number | undefined),
   onBytes?: (bytes: number) => void,
-  pace = { dueMs: clock.monotonic() },
 ): AsyncGenerator<Uint8Array> {
-  // A slice is 20 ms of the link's capacity. A larger one would queue up in the router, ahead of corosync's packets.
-  const sliceBytes = mbit === undefined ? 2 ** 30 : Math.round(mbit * 2_500);
+  let dueMs = clock.monotonic();
   for await (const chunk of input) {
-    for (let at = 0; at < chunk.length; at += sliceBytes) {
-      const slice = chunk.subarray(at, at + sliceBytes);
+    for (let at = 0; at < chunk.length; ) {
+      const mbit = typeof rate === "function" ? rate() : rate;
+      // A slice is 20 ms of the link's capacity. A larger one would queue up in the router, ahead of corosync's packets.
+      const slice = chunk.subarray(at, mbit === undefined ? undefined : at + Math.ceil(mbit * 2_500));
+      at += slice.length;
       yield slice;
       onBytes?.(slice.length);
       if (mbit === undefined) continue;
-      pace.dueMs = Math.max(pace.dueMs, clock.monotonic() - 50) + (slice.length * 8) / (mbit * 1000);
-      if (pace.dueMs > clock.monotonic()) await clock.sleep(pace.dueMs - clock.monotonic());
+      dueMs = Math.max(dueMs, clock.monotonic() - 50) + (slice.length * 8) / (mbit * 1000);
+      if (dueMs > clock.monotonic()) await clock.sleep(dueMs - clock.monotonic());
     }
   }
 }
@@ -115,13 +119,11 @@ export async function watchTransfer(
   }
 }
 
-/** Lets concurrent streams share a link and a pool. */
+/** Lets concurrent streams share a ZFS pool. */
 export class Transfers {
-  /** Streams that pass this to `paced` stay below the rate limit together. */
-  readonly pace = { dueMs: 0 };
   private last: Promise<unknown> = Promise.resolve();
 
-  /** Large transfers take turns, because each can fill the link, and counts on all of the pool's free space. */
+  /** Large transfers take turns, because each counts on all of the pool's free space. */
   inTurn<T>(bytes: number, transfer: () => Promise<T>): Promise<T> {
     if (bytes < SMALL_BYTES) return transfer();
     const result = this.last.then(transfer);

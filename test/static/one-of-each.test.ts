@@ -125,6 +125,11 @@ const RULES: readonly Rule[] = [
       "membership/leave/": "It removes every entry of Proxmox that names the node, whoever has created it.",
     },
   },
+  {
+    what: "limiting the rate of a stream",
+    pattern: /\bpaced\((?!\s*input:|[^;]*?, undefined, )/,
+    home: ["model/transfers/admission.ts"],
+  },
   { what: "systemd-run", pattern: /"systemd-run"/, home: ["host/transient.ts"] },
   { what: "daemon-reload", pattern: /"daemon-reload"/, home: ["host/unit.ts"] },
   {

@@ -5,6 +5,7 @@
 
 import { UserError } from "../../errors.ts";
 import type { Host, Reader } from "../../host/host.ts";
+import { identify } from "../../host/process-id.ts";
 import { restartService, type Service } from "../../host/service.ts";
 import { FAILOVER_UNIT } from "../../model/records/failovers.ts";
 
@@ -50,12 +51,4 @@ export async function readRun(here: Reader): Promise<{ lost: string[]; isHolding
     /^((\d+) \d+) (\S+) (\w+)/.exec((await here.text(RUN_FILE)) ?? "") ?? [];
   if (pid === undefined || (await identify(here, pid)) !== own) return undefined;
   return { lost: lost.split(","), isHolding: state === "holding" };
-}
-
-/** The ID and the start time of a living process, because IDs are used again. These are fields 1 and 22 (proc(5)). */
-export async function identify(here: Pick<Reader, "text">, pid: string): Promise<string | undefined> {
-  const stat = await here.text(`/proc/${pid}/stat`);
-  if (stat === undefined) return undefined;
-  const fields = stat.slice(stat.lastIndexOf(")") + 2).split(" ");
-  return fields[0] === "Z" ? undefined : `${Number.parseInt(stat, 10)} ${fields[19]}`;
 }

@@ -3,16 +3,16 @@ import { formatGuests } from "../../format.ts";
 import type { Step } from "../../host/step.ts";
 import type { Cluster } from "../../model/cluster.ts";
 import { driver } from "../../model/disks/disks.ts";
+import { propertiesOn } from "../../model/disks/properties.ts";
 import { readOpenFailovers } from "../../model/records/failover-file.ts";
 import { saveConfig } from "../../model/records/saved-configs.ts";
 import { readPveFile } from "../../pve/files/pve-files.ts";
 import { configPath, readSetup } from "../../pve/guests/guest.ts";
-import { isThin } from "../../storage/volume-names.ts";
 import type { Planned } from "./plan/place.ts";
 import type { Failures } from "./start.ts";
 
 export function startsFromVersions({ guest, source }: Planned): boolean {
-  return source.kind === "replica" && guest.pools.some(isThin);
+  return source.kind === "replica" && !propertiesOn(guest.pools).isReplicaStartable;
 }
 
 /**

@@ -10,6 +10,7 @@ import { hindranceTo, refuseFor } from "../../model/activity/rules.ts";
 import type { Cluster } from "../../model/cluster.ts";
 import { driver } from "../../model/disks/disks.ts";
 import { nameOnTarget } from "../../model/disks/names.ts";
+import { propertiesOf } from "../../model/disks/properties.ts";
 import type { Replica, ReplicaFacts } from "../../model/disks/replicas.ts";
 import { assertHasSystemDisk } from "../../model/disks/replicated-guest.ts";
 import { protectionPart } from "../../model/parts/protection.ts";
@@ -27,13 +28,14 @@ import {
 } from "../../model/replicas/remembered.ts";
 import { REPLICATE_RATE } from "../../model/settings/keys.ts";
 import { readSettings } from "../../model/settings/settings.ts";
+import { limitsByMinute } from "../../model/settings/transfer-limit.ts";
 import { assertCapacity, findShortage, type SpaceNeed, snapshotNeeds } from "../../model/storages/space.ts";
-import { formatRate, reliableRate } from "../../model/uplinks.ts";
+import { transferLimitOf } from "../../model/transfers/link.ts";
+import { formatRate, reliableRate, USABLE_SHARE } from "../../model/uplinks.ts";
 import { planIntake } from "../../model/versions/intake.ts";
 import { readSetup } from "../../pve/guests/guest.ts";
 import { addressOf, type ClusterConfig } from "../../pve/nodes.ts";
 import { DEFAULT_SCHEDULE, isSameReplica } from "../../pve/replication/jobs.ts";
-import { MIN_LIMIT_MBIT } from "../../pve/replication/replication.ts";
 import { longestPauseMs } from "../../pve/replication/schedule.ts";
 import { enqueue, readQueue } from "./queue.ts";
 
@@ -63,9 +65,6 @@ export interface Findings {
   /** The guests that cannot be replicated. They are skipped only if all guests were requested. */
   readonly skipped: readonly { readonly guest: string; readonly why: string }[];
 }
-
-/** The share of a link's rate that an initial sync gets (docs/evidence/README.md). */
-const USABLE_SHARE = 0.83;
 
 /** Checks the requested guests on both nodes. Throws E_COPY_*, E_BANDWIDTH_UNKNOWN, and what `cluster.node` throws. */
 export async function findSyncs(
@@ -185,9 +184,13 @@ export async function expectedMbit(
 ): Promise<number> {
   const [uplinks, shaping] = await Promise.all([readUplinks(source), readShaping(source)]);
   const linkMbit = reliableRate(source.name, target, uplinks);
-  if (limitMbit !== undefined)
-    return Math.min(limitMbit, USABLE_SHARE * (linkMbit ?? Number.POSITIVE_INFINITY));
-  if (linkMbit !== undefined && shaping === "ours") return USABLE_SHARE * linkMbit;
+  const limits = limitsByMinute(transferLimitOf(await readSettings(source), source.name, "peek"));
+  const mostMbit = Math.min(limitMbit ?? Infinity, USABLE_SHARE * (linkMbit ?? Infinity));
+  const isSafe =
+    limitMbit !== undefined ||
+    limits.every(Number.isFinite) ||
+    (linkMbit !== undefined && shaping === "ours");
+  if (isSafe) return limits.reduce((sum, mbit) => sum + Math.min(mbit, mostMbit), 0) / limits.length;
   throw new UserError(
     "E_BANDWIDTH_UNKNOWN",
     `${what} could saturate the uplink of ${source.name} and slow down the cluster`,
@@ -215,15 +218,17 @@ export async function planSyncs(
   }
   const settings = { schedule: request.schedule, limitMbit: request.limitMbit };
   steps.push(...replicated.flatMap((one) => one.settingsSteps(settings)));
-  const isOnlySettings = planned.length === 0 && replicated.some(({ jobKind }) => jobKind === "zfs");
-  const losses = isOnlySettings ? rateNotes(request.limitMbit) : syncNotes(planned);
+  const losses =
+    planned.length > 0
+      ? syncNotes(planned)
+      : [...new Set(replicated.flatMap((one) => rateNotes(one, request.limitMbit)))];
   return { title: "Plan", steps, losses };
 }
 
 /** Both pools are watched before they get their first snapshot. */
 export function thinServiceSteps(replicas: readonly Replica[]): Promise<Step[]> {
   const nodes = replicas.flatMap(({ jobKind, source, target }) =>
-    jobKind === "thin" ? [source, target] : [],
+    propertiesOf(jobKind).hasProxmoxJobs ? [] : [source, target],
   );
   return partSteps(thinPart, nodes, nodes);
 }
@@ -280,8 +285,8 @@ export function describeFindings({ planned, replicated, skipped }: Findings): st
   ];
 }
 
-function rateNotes(limitMbit: number | undefined): string[] {
-  if (limitMbit === undefined || limitMbit >= MIN_LIMIT_MBIT) return [];
+function rateNotes({ jobKind }: Replica, limitMbit: number | undefined): string[] {
+  if (limitMbit === undefined || limitMbit >= propertiesOf(jobKind).leastJobMbit) return [];
   return [
     `!! Scheduled replication runs will use up to 8 Mbit/s, not ${formatRate(limitMbit)}: Proxmox has no lower limit. ` +
       "On a slower link, run tailmox bandwidth apply, so that they do not delay corosync.",
@@ -310,14 +315,14 @@ export function syncNotes(planned: readonly PlannedSync[], toChange = "add --sch
       ? `on the schedule "${one}"`
       : `at least every ${interval(ms)} (schedule "${one}")`;
   });
-  const onZfs = planned.filter(({ facts }) => facts.jobKind === "zfs");
+  const isByProxmox = planned.every(({ facts }) => propertiesOf(facts.jobKind).hasProxmoxJobs);
   const perGb = longTime(sendingMs(1e9, Math.min(...planned.map(({ sync }) => sync.mbit))));
   return [
-    `After the initial sync, ${onZfs.length === planned.length ? "Proxmox updates" : "jobs update"} the replicas ${ages.join(" or ")}. Each GB of changes takes ${perGb} to send.` +
+    `After the initial sync, ${isByProxmox ? "Proxmox updates" : "jobs update"} the replicas ${ages.join(" or ")}. Each GB of changes takes ${perGb} to send.` +
       (planned.some(({ sync }) => sync.schedule === undefined)
         ? ` To change the schedule, ${toChange}, such as "*/5" (every 5 min) or "2:30" (daily).`
         : ""),
-    ...new Set(onZfs.flatMap(({ sync }) => rateNotes(sync.limitMbit))),
+    ...new Set(planned.flatMap(({ facts, sync }) => rateNotes(facts, sync.limitMbit))),
     ...new Set(planned.flatMap(({ facts }) => facts.notes)),
     ...reservationNotes(planned),
     "The guests keep running. Migrating or deleting one cancels its initial sync.",

@@ -1,7 +1,9 @@
 import { seconds, utcTime } from "../../format.ts";
 import { backupPath } from "../../host/host.ts";
 import { rttFigures } from "../../host/ping.ts";
+import { quote } from "../../host/ssh.ts";
 import { OUTAGE_LIMIT_MS, totemTimers, WATCHDOG_MS } from "../../links/index.ts";
+import { propertiesOf } from "../../model/disks/properties.ts";
 import { failoversOf, type InspectedCluster } from "../../model/inspection/inspected.ts";
 import { inspectedPrimary, plannedOffline } from "../../model/inspection/votes.ts";
 import { archivePve } from "../../pve/backups.ts";
@@ -156,16 +158,17 @@ function waitingReplications(facts: InspectedCluster): Finding[] {
 /** The job is enabled and has not failed, but it did not run on schedule. */
 function lateReplications({ members }: InspectedCluster): Finding[] {
   return members.flatMap(({ name, lateCopies: late = [] }) =>
-    late.map(({ guest, target, job, schedule, lastMs, repeats }) => ({
+    late.map(({ guest, target, job, schedule, lastMs, repeats, isQueued }) => ({
       id: "replication-late",
       level: "danger",
       members: [name],
       what:
         `replication of guest ${guest} from ${name} to ${target} is overdue: the last sync was on ${utcTime(lastMs)} UTC, ` +
         `and the schedule is ${schedule}`,
-      why: `If ${name} fails, all changes since then are lost. ${repeats ? "Either a replication run hangs, or the scheduler is not starting the jobs." : "This schedule does not repeat."}`,
-      fix:
-        repeats && kindOfJob(job) === "thin"
+      why: `If ${name} fails, all changes since then are lost. ${isQueued ? "It has much to send, and waits for the transfer of another guest." : repeats ? "Either a replication run is still sending or hangs, or the scheduler is not starting the jobs." : "This schedule does not repeat."}`,
+      fix: isQueued
+        ? `wait for that transfer to end. To see those that are under way, run on ${name}: systemctl list-units ${quote(syncUnit("*"))}`
+        : repeats && !propertiesOf(kindOfJob(job)).hasProxmoxJobs
           ? `on ${name}: systemctl stop ${syncUnit(guest)}; tailmox replicate ${guest} ${target}`
           : runAdvice(
               members,

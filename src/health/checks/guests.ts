@@ -1,6 +1,7 @@
 import { utcTime } from "../../format.ts";
 import { clock } from "../../host/clock.ts";
 import { hasListedReplicas } from "../../model/disks/probed.ts";
+import { propertiesOf } from "../../model/disks/properties.ts";
 import type { ClusterFacts } from "../../model/guests/cluster-facts.ts";
 import { failoversOf, type InspectedCluster } from "../../model/inspection/inspected.ts";
 import { type Obstacle, verdictOf } from "../../model/placement/assessment.ts";
@@ -75,7 +76,7 @@ export function guestFindings(
           fix: runAdvice(
             members,
             node,
-            `on ${home}: ${job.kind === "thin" ? `tailmox replicate ${job.guest} ${job.target}` : `pvesr enable ${job.id}`} (its next run overwrites the replica)`,
+            `on ${home}: ${propertiesOf(job.kind).hasProxmoxJobs ? `pvesr enable ${job.id}` : `tailmox replicate ${job.guest} ${job.target}`} (its next run overwrites the replica)`,
           ),
         },
       ];
@@ -96,7 +97,7 @@ export function guestFindings(
       fix: `move its disks to ZFS, or take it out of HA: ha-manager remove ${haServiceId(guest)}`,
     };
     if (verdictOf(assessment) !== "unknown" || unknowns.every(isAboutPool))
-      return guest.ha === "started" && job?.kind === "thin" ? [ofHa] : [];
+      return guest.ha === "started" && job && !propertiesOf(job.kind).canHaStartReplica ? [ofHa] : [];
     return [
       {
         ...about,

@@ -1,7 +1,7 @@
 /**
  * How the features reach the versions on a node's own storage. A volume is named "POOL/NAME" on every node, and has
  * snapshots. How a driver keeps those is its own business. Each change can be repeated after an interruption.
- * test/unit/model/disks/contract.ts checks a driver.
+ * properties.ts says what each can do, and test/unit/model/disks/contract.ts checks a driver.
  */
 
 import { reasonOf, UserError } from "../../errors.ts";

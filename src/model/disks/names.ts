@@ -3,8 +3,9 @@ import { isReplicated, volumesOf } from "../../pve/guests/config.ts";
 import type { GuestSetup } from "../../pve/guests/guest.ts";
 import { datasetIn, ownerOfVolume } from "../../pve/guests/storage.ts";
 import type { ClusterConfig } from "../../pve/nodes.ts";
-import { isFileSystem, isThin, parseVolume, SAVED_PREFIX, THIN_PREFIX } from "../../storage/volume-names.ts";
+import { isFileSystem, parseVolume, SAVED_PREFIX, THIN_PREFIX } from "../../storage/volume-names.ts";
 import { type FailoverRecord, nameOf } from "../records/failovers.ts";
+import { propertiesOn } from "./properties.ts";
 
 /** Saved data is a sibling of its volume, so that it has the same encryption. Proxmox ignores a name of this form. */
 export function savedName(
@@ -60,5 +61,5 @@ export function isMemory(volume: string): boolean {
 
 /** Whether this volume's snapshots depend on nothing. They then block no rollback, and stay when the guest goes back. */
 export function hasIndependentSnapshots(volume: string): boolean {
-  return isThin(volume);
+  return propertiesOn([volume]).hasIndependentSnapshots;
 }

@@ -5,8 +5,8 @@
 
 import { byBootOrder, type GuestSetup, haServiceId, isMeantToRun } from "../../pve/guests/guest.ts";
 import { isRecoveredByHa, nodeAffinityOf, preferredNodes } from "../../pve/ha/rules.ts";
-import { isThin } from "../../storage/volume-names.ts";
 import { hasListedReplicas, hasPoolFor } from "../disks/probed.ts";
+import { propertiesOn } from "../disks/properties.ts";
 import type { ClusterFacts } from "../guests/cluster-facts.ts";
 import { replicatedDisks, stepOf } from "../protection-plan/plan.ts";
 import { describeObstacles } from "../protection-plan/wording.ts";
@@ -99,7 +99,9 @@ export function assessOnNodes(
   };
   const isLeftToHa = (options.purpose ?? "failover") === "failover" && isRecoveredByHa(cluster.ha, guest.id);
   const ranked = assessments.sort(byRank);
-  return isLeftToHa && !guest.pools.some(isThin) ? withChoiceOfHa(cluster, guest, ranked) : ranked;
+  return isLeftToHa && propertiesOn(guest.pools).canHaStartReplica
+    ? withChoiceOfHa(cluster, guest, ranked)
+    : ranked;
 }
 
 /** Whether the node could get a replica, and has the pools for it. */

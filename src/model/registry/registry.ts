@@ -377,6 +377,13 @@ export const FILES: readonly Installed[] = [
     removedBy: "Each link is removed by the same sync, or by `tailmox-thin.service` after a power failure.",
   },
   {
+    names: ["/run/tailmox/transfers"],
+    purpose:
+      "The transfers that are under way from and to this node, by which they share its uplink and its pools",
+    createdBy: "Each transfer",
+    removedBy: "The same transfer, or a reboot",
+  },
+  {
     names: ["/run/tailmox/thin-NAME.lock"],
     purpose: "The locks with which syncs on LVM-thin take turns",
     createdBy: "Each such sync",

@@ -10,6 +10,12 @@ import { rateFlag, spellRate } from "../uplinks.ts";
 import { type Retention, retentionOrOff } from "./retention.ts";
 import type { Setting } from "./settings.ts";
 import { spellRetention, spellSchedule, spellWindow } from "./spelling.ts";
+import {
+  describeTransferLimit,
+  spellTransferLimit,
+  type TransferLimit,
+  transferLimit,
+} from "./transfer-limit.ts";
 import { urlList } from "./urls.ts";
 
 export const onOrOff = z.enum(["on", "off"], "expected on or off").transform((text) => text === "on");
@@ -125,7 +131,7 @@ export const REPLICATE_SCHEDULE: Setting<string> = {
 export const REPLICATE_RATE: Setting<number> = {
   key: "replicate-rate",
   meaning:
-    "The rate limit of those jobs and their initial syncs, such as 20mbit. It is required without traffic shaping.",
+    "The own rate of those jobs and their initial syncs, such as 20mbit. Without traffic shaping, it or transfer-limit is required.",
   byDefault: "no limit",
   schema: rateFlag,
   spell: spellRate,
@@ -139,6 +145,23 @@ export const REPLICATE_WINDOW: Setting<string> = {
   schema: timeWindow,
   spell: spellWindow,
   unsetBy: ["any", "anytime", "always", "none", "off"],
+};
+
+export const TRANSFER_LIMIT: Setting<TransferLimit> = {
+  key: "transfer-limit",
+  meaning:
+    "The limit for all of a node's syncs together, such as 10mbit. With 10mbit,23:00-07:00=50mbit it is higher at night.",
+  byDefault: "no limit",
+  schema: transferLimit,
+  spell: spellTransferLimit,
+  explain: describeTransferLimit,
+};
+
+export const NODE_TRANSFER_LIMIT: Setting<TransferLimit> = {
+  ...TRANSFER_LIMIT,
+  key: "transfer-limit.NODE",
+  meaning: "The same for this node, whatever the others have. It may be unlimited.",
+  byDefault: "as the setting transfer-limit",
 };
 
 export const NO_SCHEDULE = "off";
@@ -226,6 +249,8 @@ export const SETTINGS: readonly Setting[] = [
   REPLICATE_SCHEDULE,
   REPLICATE_RATE,
   REPLICATE_WINDOW,
+  TRANSFER_LIMIT,
+  NODE_TRANSFER_LIMIT,
   TEST_FAILOVER,
   TEST_HOOKSCRIPTS,
   RESTORE_POINTS,

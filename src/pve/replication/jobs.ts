@@ -1,5 +1,6 @@
 import { isOn, type Section, setting } from "../files/section-file.ts";
 import type { ClusterConfig } from "../nodes.ts";
+import { ownMbit } from "./job-rate.ts";
 
 /** Proxmox runs the jobs of guests on ZFS, and tailmox those of guests on LVM-thin. */
 export type JobKind = "zfs" | "thin";
@@ -20,6 +21,7 @@ export interface ReplicationJob {
   /** Whether the job was deleted, and Proxmox has yet to clean up after it. */
   readonly isBeingRemoved: boolean;
   readonly schedule: string;
+  /** The guest's own rate, whatever its node's limit is. */
   readonly limitMbit: number | undefined;
 }
 
@@ -73,8 +75,7 @@ function jobOf(section: Section, source: string | undefined): ReplicationJob {
     isEnabled: !isOn(section, "disable"),
     isBeingRemoved: setting(section, "remove_job") !== undefined,
     schedule: setting(section, "schedule") ?? DEFAULT_SCHEDULE,
-    // Proxmox counts in MB/s.
-    limitMbit: Number(setting(section, "rate")) * 8 || undefined,
+    limitMbit: ownMbit(section),
   };
 }
 

@@ -19,6 +19,7 @@ import {
 import { editPveFile, type TextUpdate } from "../files/write.ts";
 import { readSetup } from "../guests/guest.ts";
 import type { Nodes } from "../nodes.ts";
+import { isMarked, MIN_LIMIT_MBIT, ownRateEdit } from "./job-rate.ts";
 import {
   guestOfJob,
   isSameReplica,
@@ -90,9 +91,6 @@ export interface JobSettings {
   readonly limitMbit?: number | undefined;
 }
 
-/** Proxmox accepts no rate limit below 1 MB/s (docs/facts/proxmox.md#migration-and-replication). */
-export const MIN_LIMIT_MBIT = 8;
-
 const RUN_MS = 12 * 3_600_000;
 /** `zfs` never exits with this status. */
 const IS_TAKEN = 75;
@@ -142,7 +140,10 @@ export function openReplication(nodes: Nodes): Replication {
           ...(schedule !== undefined && { schedule }),
           ...(limitMbit !== undefined && { rate: String(limitMbit / 8) }),
         }));
-      const args = updateArgs(settings);
+      const isLimited =
+        limitMbit !== undefined && (await nodes.config()).jobs.some((one) => one.id === job && isMarked(one));
+      if (isLimited) await editJobs(source, "update", [job], (one) => ownRateEdit(one, limitMbit));
+      const args = updateArgs(isLimited ? { schedule } : settings);
       if (args.length > 0) await pvesr(source, "update", job, ...args);
     },
     setEnabled: (ids, isEnabled) =>

@@ -23,6 +23,8 @@ const jobState = z.object({
   /** Only tailmox's own jobs say what to do about their error. */
   code: line.optional().catch(undefined),
   fix: line.optional().catch(undefined),
+  /** Such a job has this while it waits for another transfer. */
+  queued: z.object({ bytes: z.number() }).optional().catch(undefined),
 });
 
 const stateFile = z.record(z.string().regex(/^\d+$/), z.record(line, jobState));
@@ -60,6 +62,22 @@ export const parseReplicationState = rememberLast((text: string): readonly JobSt
     })),
   );
 }, 8);
+
+const processOfRun = z
+  .object({ pid: z.coerce.number(), ptime: z.coerce.number() })
+  .optional()
+  .catch(undefined);
+
+/** The runs that have begun and have not recorded their end, each with its process and the start time of that. */
+export const runsIn = rememberLast((text: string) => {
+  const guests =
+    z.record(z.string(), z.record(z.string(), processOfRun)).safeParse(parseJson(text)).data ?? {};
+  return Object.entries(guests).flatMap(([guest, targets]) =>
+    Object.entries(targets).flatMap(([key, run]) =>
+      run ? { ...run, guest, target: key.replace(/^local\//, "") } : [],
+    ),
+  );
+}, 1);
 
 /** A job whose last run failed. */
 export interface FailedCopy extends ReplicaId {
@@ -107,6 +125,7 @@ export interface LateCopy extends Pick<FailedCopy, "guest" | "target" | "lastMs"
   readonly schedule: string;
   /** This is false if the schedule names no further times, such as a date in the past. */
   readonly repeats: boolean;
+  readonly isQueued?: true;
 }
 
 /** A node runs its jobs one after the other, and each may take long over a slow link. */
@@ -119,7 +138,7 @@ export function lateCopies(state: string, config: string, nowMs: number): LateCo
   const states = parseReplicationState(state).filter(
     (one) => !isPostponed(one) || 1000 * (one.last_try ?? 0) < nowMs,
   );
-  return states.flatMap(({ guest, target, fail_count: times, last_sync: last, duration }) => {
+  return states.flatMap(({ guest, target, fail_count: times, last_sync: last, duration, queued }) => {
     const lastMs = last * 1000;
     if (nowMs - lastMs < GRACE_MS) return [];
     const job = jobs.find((one) => isSameReplica(one, { guest, target }));
@@ -130,7 +149,17 @@ export function lateCopies(state: string, config: string, nowMs: number): LateCo
     if (pauseMs === undefined) return [];
     const repeats = Number.isFinite(pauseMs);
     if (nowMs - lastMs < (repeats ? pauseMs : 0) + 2 * duration * 1000 + GRACE_MS) return [];
-    return [{ guest, target, lastMs, job: job.id, schedule: job.schedule, repeats }];
+    return [
+      {
+        guest,
+        target,
+        lastMs,
+        job: job.id,
+        schedule: job.schedule,
+        repeats,
+        ...(queued && { isQueued: true as const }),
+      },
+    ];
   });
 }
 

@@ -27,6 +27,10 @@ const waitingJson = z.object({
   isGuarded: z.boolean(),
 });
 
+/** A sync that has had to leave the link or the space to another transfer. */
+const queuedJson = z.object({ bytes: z.number(), notBeforeMs: z.number() });
+export type QueuedSync = z.output<typeof queuedJson>;
+
 /** The fields that Proxmox's state has too keep its names, and its times in seconds since 1970. */
 const stateJson = z.looseObject({
   last_sync: z.number().default(0),
@@ -49,6 +53,7 @@ const stateJson = z.looseObject({
   runs: z.number().default(0),
   changes: changesJson.optional(),
   waiting: waitingJson.optional(),
+  queued: queuedJson.optional(),
   /** The guest's points that the target has had. If it has given one up, that is not sent again. */
   sentPoints: z.array(line).optional(),
 });

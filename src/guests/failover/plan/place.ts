@@ -5,6 +5,7 @@ import { formatGuests } from "../../../format.ts";
 import type { Reader } from "../../../host/host.ts";
 import type { Cluster } from "../../../model/cluster.ts";
 import { thinFactsOf } from "../../../model/disks/probed.ts";
+import { propertiesOn } from "../../../model/disks/properties.ts";
 import type { Volume } from "../../../model/disks/volume.ts";
 import { type ClusterFacts, readClusterFacts } from "../../../model/guests/cluster-facts.ts";
 import { isCurrent, withChangedSettings } from "../../../model/guests/left-out.ts";
@@ -42,7 +43,6 @@ import type { NodeBackups } from "../../../pve/guests/backups.ts";
 import { nextSettings, snapshotNames, volumesOf } from "../../../pve/guests/config.ts";
 import { byBootOrder, type GuestSetup } from "../../../pve/guests/guest.ts";
 import type { ClusterTask } from "../../../pve/guests/guests.ts";
-import { isThin } from "../../../storage/volume-names.ts";
 import {
   planRestores,
   type Restore,
@@ -258,7 +258,7 @@ export function complete({ replicas: all, facts, tasks }: Survey, placed: Placed
       ? ["if possible, its disks go back to one time, and what arrived later is saved"]
       : []),
     ...formatCorrections(corrections),
-    ...(corrections.snapshots.length > 0 && guest.pools.some(isThin)
+    ...(corrections.snapshots.length > 0 && !propertiesOn(guest.pools).replicatesOwnSnapshots
       ? [`its snapshots stay on ${guest.home}, and tailmox restore lists them once that node has returned`]
       : []),
     ...(copiedMs === undefined ? [] : formatRollback(guest, copiedMs, tasks)),

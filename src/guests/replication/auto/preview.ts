@@ -7,16 +7,11 @@ import type { Cluster } from "../../../model/cluster.ts";
 import { assertNoOlderNodes } from "../../../model/disks/thin/refusals.ts";
 import { GIVE_UP_NOTE } from "../../../model/parts/thin.ts";
 import { skipSteps } from "../../../model/protection-plan/skip.ts";
-import { readShaping } from "../../../model/records/bandwidth.ts";
 import { NO_REPLICA_TAG, readRecords } from "../../../model/replicas/remembered.ts";
-import {
-  AUTO_REPLICATE,
-  REPLICATE_RATE,
-  REPLICATE_SCHEDULE,
-  REPLICATE_THIN,
-} from "../../../model/settings/keys.ts";
+import { AUTO_REPLICATE, REPLICATE_SCHEDULE, REPLICATE_THIN } from "../../../model/settings/keys.ts";
 import type { Settings } from "../../../model/settings/settings.ts";
 import { onlineNode } from "../../../model/splits/online.ts";
+import { needsRate } from "../../../model/transfers/link.ts";
 import { offloadWarnings } from "../../../tailnet/cli/offload.ts";
 import { leftOutLines } from "../left-out.ts";
 import { describeTransfer, type PlannedSync, syncNotes } from "../plan.ts";
@@ -53,7 +48,7 @@ export async function previewAuto(cluster: Cluster, settings: Settings, before: 
       pools: [],
     };
   await cluster.status();
-  if (settings.get(REPLICATE_RATE) === undefined && (await readShaping(cluster.here)) !== "ours") {
+  if (await needsRate(cluster, settings)) {
     throw new UserError(
       "E_BANDWIDTH_UNKNOWN",
       "initial syncs could saturate an uplink and slow down the cluster",

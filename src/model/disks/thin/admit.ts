@@ -64,6 +64,8 @@ export async function sendSync(
   const { waiting, changes, write } = await openRecord(pair, job);
   let judgement: Judgement | undefined;
   let needs: NonNullable<ThinState["waiting"]>["needs"] = [];
+  let isQueued = false;
+  const { onQueued } = options;
   try {
     const isSent = await sendVersion(source.node, target.node, version, {
       ...options,
@@ -75,10 +77,19 @@ export async function sendSync(
         if (judgement.before.kept !== changes.kept) await write({ changes: judgement.before, waiting });
         return judgement.isGuarded ? "unusual sync" : "sync";
       },
+      onQueued:
+        onQueued &&
+        ((...reason) => {
+          isQueued = true;
+          onQueued(...reason);
+        }),
       onMeasured(measured) {
         needs = [...measured];
       },
     });
+    // Its turn may come hours later, when a newer snapshot is worth more.
+    if (isQueued && target.unfinished.length === 0)
+      await dropUnsent(await readPair(cluster, { guest: guest.id, target: target.node.name }));
     if (isSent && waiting?.isGuarded) await markDisputed(pair, false);
     if (isSent) await write({ changes: judgement?.after ?? changes, waiting: undefined });
     return isSent;

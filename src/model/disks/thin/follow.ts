@@ -1,6 +1,7 @@
 /** The parts of a sync that delete what is no longer needed, and that give both nodes the same restore points. */
 
 import { reasonOf, UserError } from "../../../errors.ts";
+import { clock } from "../../../host/clock.ts";
 import { routinely } from "../../../host/unattended.ts";
 import { jobsOf } from "../../../pve/replication/jobs.ts";
 import { readThinStates, updateThinState } from "../../../pve/replication/thin-state.ts";
@@ -77,7 +78,7 @@ async function clearFormerNode(
   if (side.store.lvs.some((lv) => guestOfDisk(lv.name) === guest.id && !isCloudInitName(lv.name)))
     return true;
   const points = await lastCopies(pair, side, [...source.versions, ...target.versions]);
-  if (!(await copyPoints(side, source, points, options))) return false;
+  if (!(await copyPoints(side, source, points, forAWhile(options)))) return false;
   const { versions } = await readSide(source.node, guest.id);
   const left = points.filter((one) => !isAmong(versions, one));
   await pruneVersions(
@@ -135,7 +136,7 @@ export function fetchPoints(
     target,
     source,
     points.filter(({ serial }) => serial > (arrival?.serial ?? 0)),
-    options,
+    { ...options, onQueued: undefined },
   );
 }
 
@@ -150,7 +151,7 @@ export async function sendPoints(
   const sent =
     job === undefined ? [] : ((await readThinStates(source.node, guest.id))[id.target]?.sentPoints ?? []);
   const points = missingPoints(source, target, newest).filter(({ name }) => !sent.includes(name));
-  const isDone = await copyPoints(source, target, points, options);
+  const isDone = await copyPoints(source, target, points, forAWhile(options));
   const { versions } = points.length > 0 ? await readSide(target.node, guest.id) : target;
   const sentPoints = source.versions
     .filter((one) => one.kind === "point" && (sent.includes(one.name) || isAmong(versions, one)))
@@ -158,6 +159,16 @@ export async function sendPoints(
   if (job !== undefined && sentPoints.join() !== sent.join())
     await updateThinState(source.node, id, () => ({ sentPoints }));
   return isDone;
+}
+
+/** Points may go on for this long even if their guest is due again, so that they make progress on any schedule. */
+const POINTS_MS = 45_000;
+
+/** Points follow a sync only until its guest's next one, and the run after that goes on with them. A move takes all along. */
+function forAWhile(options: SendOptions): SendOptions {
+  if (options.purpose === "command") return { ...options, onQueued: undefined };
+  const untilMs = clock.monotonic() + Math.max(POINTS_MS, (options.nextSyncMs ?? 0) - clock.now());
+  return { ...options, isOverdue: () => clock.monotonic() >= untilMs, onQueued: () => undefined };
 }
 
 function missingPoints(from: Side, to: Side, { history }: StoredVersion): StoredVersion[] {
@@ -178,11 +189,13 @@ async function copyPoints(
   options: SendOptions,
 ): Promise<boolean> {
   for (const point of points.toReversed()) {
+    if (options.isOverdue?.()) return false;
     if (await hasSkippedDisk(from, point)) continue;
     try {
       const isNewest = point === from.versions.findLast(({ kind }) => kind === "point");
       const purpose = isNewest ? "new point" : "old point";
-      if (!(await sendVersion(from.node, to.node, point, { ...options, purpose }))) return false;
+      if (!(await sendVersion(from.node, to.node, point, { ...options, purpose, kind: "history" })))
+        return false;
     } catch (error) {
       const lacksPlace = error instanceof UserError && ["E_COPY_ROOM", "E_COPY_STORAGE"].includes(error.code);
       // The retention may have deleted it in the meantime.

@@ -8,6 +8,7 @@ import { type GuestSetup, readSetup } from "../../../pve/guests/guest.ts";
 import type { ClusterConfig, PveNode } from "../../../pve/nodes.ts";
 import { findJob, type ReplicaId, type ReplicationJob } from "../../../pve/replication/jobs.ts";
 import type { JobSettings } from "../../../pve/replication/replication.ts";
+import type { QueuedSync } from "../../../pve/replication/thin-state.ts";
 import type { Usages } from "../../../storage/pool.ts";
 import { wholeStream } from "../../../storage/thin/transfer.ts";
 import { THIN_PREFIX } from "../../../storage/volume-names.ts";
@@ -38,6 +39,7 @@ import { findUnsent, syncOnce, takeFor } from "./run.ts";
 import { receiveSeed } from "./send.ts";
 import { lvOf, readStore, type Store } from "./store.ts";
 import { noVolume } from "./take.ts";
+import { hasTurn, queuedSync } from "./turn.ts";
 
 export async function readReplica(cluster: Cluster, config: ClusterConfig, id: ReplicaId): Promise<Replica> {
   const guest = await readReplicatedGuest(config, id);
@@ -221,12 +223,19 @@ export async function advanceSync(cluster: Cluster, sync: InitialSync, control: 
 const SHORT_ROUND_MS = 10 * 60_000;
 const MAX_ROUNDS = 6;
 
+/** The syncs that wait for another transfer. */
+const queued = new WeakMap<InitialSync, QueuedSync>();
+
 async function sendRound(cluster: Cluster, sync: InitialSync, control: SyncControl) {
+  if (!(await hasTurn(cluster.here, sync, queued.get(sync)))) return "waiting";
+  queued.delete(sync);
   sync.stage = "sending";
   let startedMs = clock.monotonic();
   let reason: string | undefined;
   const outcome = await syncOnce(cluster, sync, {
+    kind: "current",
     mustStop: () => control.mustStop(),
+    onQueued: (bytes, waitsFor) => void queued.set(sync, queuedSync(sync.guest, bytes, waitsFor)),
     onWait(why) {
       reason = why;
     },

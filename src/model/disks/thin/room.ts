@@ -17,9 +17,11 @@ import { readThin, type ThinNode } from "./pools.ts";
 import { deleteLvs } from "./store.ts";
 
 /** Each need counts as one new volume. */
-interface RoomClaim extends Pick<Claim, "purpose" | "guest"> {
+export interface RoomClaim extends Pick<Claim, "purpose" | "guest"> {
   /** What the new volumes build on. */
   readonly spared?: readonly Pick<Lv, "vg" | "name">[];
+  /** The bytes that other transfers are still going to take, by VG/POOL. */
+  readonly claimed?: ReadonlyMap<string, number>;
   /** The default is `poolFor`. */
   readonly poolOf?: (thin: ThinNode, volume: string) => ThinPool | undefined;
 }
@@ -36,9 +38,9 @@ interface RoomPlan extends Demand {
 }
 
 function demandsOf(thin: ThinNode, needs: readonly SpaceNeed[], claim: RoomClaim): Demand[] {
-  const { purpose, guest, poolOf = poolFor } = claim;
+  const { purpose, guest, claimed, poolOf = poolFor } = claim;
   return [...Map.groupBy(needs, ({ dataset }) => poolOf(thin, dataset))].flatMap(([pool, own]) => {
-    const bytes = own.reduce((sum, need) => sum + need.bytes, 0);
+    const bytes = own.reduce((sum, need) => sum + need.bytes, (pool && claimed?.get(lvPath(pool))) ?? 0);
     const storage = dirname(own[0]?.dataset ?? "");
     return pool ? { storage, pool, claim: { purpose, guest, bytes, volumes: own.length } } : [];
   });
@@ -107,15 +109,20 @@ export async function makeRoom(
   for (const plan of plans) {
     const { decision } = plan;
     if (decision.verdict !== "free") continue;
-    const readShortage = async () => {
+    // What others have claimed keeps arriving meanwhile, so in the end only the claim's own part has to fit.
+    const own = {
+      ...plan.claim,
+      bytes: (plan.claim.bytes ?? 0) - (claim.claimed?.get(lvPath(plan.pool)) ?? 0),
+    };
+    const readShortage = async (wanted: Claim = own) => {
       const { pools, lvs } = await listThin(node);
-      return shortageOf(asPool(findLv(pools, plan.pool) ?? plan.pool, lvs), plan.claim);
+      return shortageOf(asPool(findLv(pools, plan.pool) ?? plan.pool, lvs), wanted);
     };
     for (const { lvs } of decision.first) {
       await routinely(`the thin pool ${lvPath(plan.pool)} needs the room for newer data`, () =>
         deleteLvs(node, lvs),
       );
-      if (!(await readShortage())) break;
+      if (!(await readShortage(plan.claim))) break;
     }
     await waitFor(FREEING_MS, 5_000, async () => !(await readShortage()));
     const left = await readShortage();

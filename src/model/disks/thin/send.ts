@@ -13,7 +13,10 @@ import { vmidIn } from "../../../storage/volume-names.ts";
 import { type Purpose, receiverLevel } from "../../space/decide.ts";
 import { percentOf } from "../../space/limits.ts";
 import type { SpaceNeed } from "../../storages/space.ts";
+import { type Grant, withAdmission } from "../../transfers/admission.ts";
+import type { TransferKind } from "../../transfers/decide.ts";
 import { disksIn } from "./basis.ts";
+import { claimsFor, makeRoomBeside } from "./claims.ts";
 import { DAMAGED_TAG, identityOf, partialName, versionTags } from "./layout.ts";
 import {
   bytesToSend,
@@ -36,11 +39,20 @@ import {
 } from "./store.ts";
 
 export interface SendOptions {
+  /** The guest's own rate. */
   readonly limitMbit?: number | undefined;
+  /** Its place among the node's transfers. The default is "command". */
+  readonly kind?: TransferKind;
+  /** With this, a transfer that would have to wait for another one ends as if it had been stopped. */
+  readonly onQueued?: ((bytes: number, waitsFor: "slot" | "space") => void) | undefined;
+  /** When the guest is due again, by which its restore points have to make way. */
+  readonly nextSyncMs?: number | undefined;
   /** The stream is compressed, so less may be left than that. */
   onProgress?(sentBytes: number, leftBytes: number): void;
   /** This is asked regularly, and before a copy gets its final name. A transfer that is stopped resumes with the next call. */
   mustStop?(): Promise<boolean>;
+  /** Like `mustStop`, but a copy that has arrived still gets its name. */
+  isOverdue?(): boolean;
   /** It decides how full the target's pool may get, and what gives way there. The default is "sync". */
   readonly purpose?: Purpose;
   /** The same, for a purpose that depends on how much has changed. */
@@ -125,9 +137,9 @@ async function copyConfig(from: PveNode, to: PveNode, version: StoredVersion): P
   if (text !== undefined) await writeVersionConfig(to, version, text);
 }
 
-/** Measures the copies and makes room for them, so that nothing is sent that cannot stay. */
-async function admit(ends: Ends, wanted: readonly Copy[], options: SendOptions) {
-  const { from, to, there } = ends;
+/** Finds out what the copies take, and for which purpose. */
+async function measure(ends: Ends, wanted: readonly Copy[], options: SendOptions) {
+  const { from, there } = ends;
   let copies: (Copy & Measured)[] = [];
   for (const copy of wanted)
     copies.push(copy.input ? await measureWhole(from, copy) : await measureCopy(ends, copy));
@@ -149,10 +161,12 @@ async function admit(ends: Ends, wanted: readonly Copy[], options: SendOptions) 
     const name = originOf(one);
     return name === undefined ? [] : { vg: there.placeOf(one.name).vg, name };
   });
-  if (!hasRoom(there, needsOf(), { purpose })) await makeRoom(to, needsOf(), { purpose, guest, spared });
-  return { copies, needs: needsOf(), purpose };
+  return { copies, needs: needsOf(), claim: { purpose, guest, spared } };
 }
 
+type Plan = Awaited<ReturnType<typeof measure>>;
+
+/** Gets the copies a slot, a share of the rate and room, so that nothing is sent that cannot stay. */
 async function sendCopies(
   ends: Ends,
   wanted: readonly Copy[],
@@ -160,10 +174,41 @@ async function sendCopies(
   beforeLast?: () => Promise<void>,
 ): Promise<boolean> {
   const { from, to, there } = ends;
-  const { limitMbit, onProgress, mustStop } = options;
-  const { copies, needs, purpose } = await routinely(`a copy from ${from.name} needs room`, () =>
-    admit(ends, wanted, options),
+  const { limitMbit, kind = "command", onQueued } = options;
+  const why = `a copy from ${from.name} needs room`;
+  const plan = await routinely(why, () => measure(ends, wanted, options));
+  const { copies, needs, claim } = plan;
+  if (copies.length === 0) return true;
+  const leftBytes = needs.reduce((sum, { bytes }) => sum + bytes, 0);
+  const claims = claimsFor(
+    there,
+    copies.map((one) => ({ dataset: one.name, bytes: one.changedBytes })),
   );
+  const sender = copies.some(({ input }) => input) ? undefined : from;
+  const request = { from: sender, to, guest: claim.guest ?? "", kind, leftBytes, ownMbit: limitMbit, claims };
+  const lacks = async ({ hasSlot, claimed }: Grant) => {
+    if (!hasSlot && onQueued) return "slot";
+    if (claims.length > 0 && (await makeRoomBeside(to, needs, claim, claimed))) return undefined;
+    if (claims.length > 0 && onQueued) return "space";
+    // A command does not wait. If both do not fit, the other's receiver stops at its limit, which is not higher.
+    if (claims.length > 0 || !hasRoom(there, needs, claim)) await makeRoom(to, needs, claim);
+    return undefined;
+  };
+  return withAdmission(request, async (grant) => {
+    const lack = await routinely(why, () => lacks(grant));
+    if (lack) onQueued?.(leftBytes, lack);
+    return !lack && sendAdmitted(ends, plan, grant, options, beforeLast);
+  });
+}
+
+async function sendAdmitted(
+  ends: Ends,
+  { copies, needs, claim: { purpose } }: Plan,
+  { pace }: Grant,
+  { onProgress, mustStop, isOverdue }: SendOptions,
+  beforeLast?: () => Promise<void>,
+): Promise<boolean> {
+  const { from, to, there } = ends;
   let sentBytes = 0;
   for (const [index, copy] of copies.entries()) {
     let leftBytes = needs.slice(index).reduce((sum, { bytes }) => sum + bytes, 0);
@@ -174,12 +219,10 @@ async function sendCopies(
     };
     const isDone = await routinely(`a copy from ${from.name} counts only once it is complete`, async () => {
       const isSent = await untilStopped(
-        mustStop,
+        async () => isOverdue?.() || ((await mustStop?.()) ?? false),
         STALL_MS + copy.lv.sizeBytes / CLEARED_BYTES_PER_MS,
         (signal, onLife) =>
-          transfer(ends, copy, purpose, signal, (stream) =>
-            paced(paced(stream, undefined, onLife), limitMbit, onBytes),
-          ),
+          transfer(ends, copy, purpose, signal, (stream) => pace(paced(stream, undefined, onLife), onBytes)),
       );
       if (!isSent || (await mustStop?.())) return false;
       if (copy === copies.at(-1)) await beforeLast?.();

@@ -100,7 +100,7 @@ async function moveClone(
       const [stream] = missingStreams(original, arrived, () => true);
       if (!stream) break;
       const origin = arrived?.snapshots.length ? undefined : base;
-      await sendSaved({ from, to, name: dataset, origin, stream, limitMbit });
+      await sendSaved({ from, to, name: dataset, origin, stream, limitMbit, kind: "command" });
     }
     // The clone of a disk without changes has nothing to send.
     if (!(await read(to))) await to.zfs.clone(base, dataset, { readonly: "on" });

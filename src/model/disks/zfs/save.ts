@@ -84,7 +84,7 @@ async function saveMore({ config, failed, home }: Sides, failover: Failover, opt
     const shortage =
       failover.shortage ??
       (await transfers.inTurn(stream.bytes, () =>
-        sendIfItFits({ from: failed, to: home, name, origin, stream, limitMbit, pace: transfers.pace }),
+        sendIfItFits({ from: failed, to: home, name, origin, stream, limitMbit }),
       ));
     if (shortage === undefined) hasSent = true;
     else staying.set(volume, shortage);

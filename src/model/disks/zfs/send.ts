@@ -5,15 +5,17 @@ import { longTime, size } from "../../../format.ts";
 import { clock } from "../../../host/clock.ts";
 import type { Host } from "../../../host/host.ts";
 import type { PveNode } from "../../../pve/nodes.ts";
-import { paced, type Transfers, watchTransfer } from "../../../storage/pipe.ts";
+import { watchTransfer } from "../../../storage/pipe.ts";
 import { unlessOutOfSpace } from "../../../storage/pool.ts";
-import { poolOf, withoutThin } from "../../../storage/volume-names.ts";
+import { poolOf, vmidIn, withoutThin } from "../../../storage/volume-names.ts";
 import type { Stream } from "../../../storage/zfs/compare.ts";
 import type { Dataset } from "../../../storage/zfs/datasets.ts";
 import type { Zfs } from "../../../storage/zfs/zfs.ts";
 import { openZfs } from "../../../storage/zfs/zfs.ts";
 import type { Cluster } from "../../cluster.ts";
 import { findShortage, freeUpAdvice } from "../../storages/space.ts";
+import { withAdmission } from "../../transfers/admission.ts";
+import type { TransferKind } from "../../transfers/decide.ts";
 
 interface Transfer {
   readonly from: PveNode;
@@ -22,7 +24,8 @@ interface Transfer {
   readonly name: string;
   readonly stream: Stream;
   readonly limitMbit: number | undefined;
-  readonly pace?: Transfers["pace"];
+  /** The default is "current". */
+  readonly kind?: TransferKind;
 }
 
 interface Options {
@@ -41,7 +44,7 @@ const STALL_MS = 30 * 60_000;
 
 /** Sends one stream, or the rest of it. Throws E_MEMBER_UNREACHED, E_COPY_FAILED, and what the callbacks throw. */
 export async function sendStream(
-  { from, to, name, stream, limitMbit, pace }: Transfer,
+  { from, to, name, stream, limitMbit, kind = "current" }: Transfer,
   { partial, undo, properties, mayBegin, onProgress, mustStop }: Options,
 ): Promise<void> {
   const rest = await from.zfs.remainder(stream, partial?.token);
@@ -55,16 +58,28 @@ export async function sendStream(
     stallMs: STALL_MS,
     stalled: () => stalled(name),
   };
-  await watchTransfer(watch, (signal, onLife) => {
-    let sentBytes = 0;
-    const onBytes = (count: number) => {
-      sentBytes += count;
-      onLife();
-      onProgress?.(sentBytes, Math.max(0, rest.bytes - sentBytes), clock.monotonic() - startedMs);
-    };
-    const input = paced(from.zfs.send(rest, signal), limitMbit, onBytes, pace);
-    return to.zfs.receive(name, input, { what, undo, properties, signal });
-  });
+  const request = {
+    from,
+    to,
+    guest: vmidIn(name) ?? "",
+    volume: name,
+    kind,
+    leftBytes: rest.bytes,
+    ownMbit: limitMbit,
+  };
+  // Its callers send one large stream at a time, so it needs no slot.
+  await withAdmission(request, ({ pace }) =>
+    watchTransfer(watch, (signal, onLife) => {
+      let sentBytes = 0;
+      const onBytes = (count: number) => {
+        sentBytes += count;
+        onLife();
+        onProgress?.(sentBytes, Math.max(0, rest.bytes - sentBytes), clock.monotonic() - startedMs);
+      };
+      const input = pace(from.zfs.send(rest, signal), onBytes);
+      return to.zfs.receive(name, input, { what, undo, properties, signal });
+    }),
+  );
 }
 
 function stalled(dataset: string): UserError {

@@ -7,7 +7,7 @@ import type { Snippet } from "../../../pve/guests/snippets.ts";
 import { snippetsOf } from "../../../pve/guests/snippets.ts";
 import { isAvailableOn, isShared } from "../../../pve/guests/storage.ts";
 import { isRecoveredByHa } from "../../../pve/ha/rules.ts";
-import { isThin } from "../../../storage/volume-names.ts";
+import { propertiesOn } from "../../disks/properties.ts";
 import { missingIdLines } from "../../replicas/id-maps.ts";
 import type { Check, Context } from "./context.ts";
 import { whyNotPath } from "./devices.ts";
@@ -171,7 +171,8 @@ export const checkIdMap: Check = (context, key) => {
   const { node, cluster, guest } = context;
   const allowed = context.hardware()?.subIds;
   const startsAsItIs =
-    context.isPlanned || (isRecoveredByHa(cluster.ha, guest.id) && !guest.pools.some(isThin));
+    context.isPlanned ||
+    (isRecoveredByHa(cluster.ha, guest.id) && propertiesOn(guest.pools).canHaStartReplica);
   for (const [path, lines] of allowed ? missingIdLines(context.settings, allowed) : []) {
     if (startsAsItIs)
       context.block({

@@ -1,6 +1,6 @@
 import { describe, expect, test } from "bun:test";
-import { identify } from "../../../../src/guests/failover/handover.ts";
 import { localTransport } from "../../../../src/host/local.ts";
+import { identify } from "../../../../src/host/process-id.ts";
 import { FAILOVERS_FILE } from "../../../../src/model/records/failover-format.ts";
 import { RESTORE_MS } from "../../../sim/programs/backups.ts";
 import { HA_RESOURCES } from "../../../sim/programs/ha.ts";

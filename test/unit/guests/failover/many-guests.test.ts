@@ -2,7 +2,7 @@ import { describe, expect, test } from "bun:test";
 import { startRound } from "../../../../src/guests/unreplicated/round.ts";
 import { readVolumes } from "../../../../src/model/disks/zfs/volumes.ts";
 import { hasCurrentFiles } from "../../../../src/model/splits/current-files.ts";
-import { paced, Transfers } from "../../../../src/storage/pipe.ts";
+import { Transfers } from "../../../../src/storage/pipe.ts";
 import { countWrites, failOverMany, measureReturn } from "../../../sim/many-guests.ts";
 import { splitCorosync } from "../../../sim/programs/cluster-split.ts";
 import { moveConfig } from "../../../sim/programs/guests.ts";
@@ -111,7 +111,7 @@ describe("a round that has listed a pool", () => {
     }));
 });
 
-test("small transfers share one rate limit, and large ones take turns", () =>
+test("small transfers run at once, and large ones take turns", () =>
   simulate(LAYOUT, async ({ clock }) => {
     const transfers = new Transfers();
     const secondsOfThree = async (bytes: number, transfer: () => Promise<unknown>) => {
@@ -119,11 +119,6 @@ test("small transfers share one rate limit, and large ones take turns", () =>
       await Promise.all([1, 2, 3].map(() => transfers.inTurn(bytes, transfer)));
       return Math.round((clock.monotonic() - startedMs) / 1000);
     };
-    async function* megabyte() {
-      yield new Uint8Array(1e6);
-    }
-    expect(
-      await secondsOfThree(1e6, () => Array.fromAsync(paced(megabyte(), 8, undefined, transfers.pace))),
-    ).toBe(3);
+    expect(await secondsOfThree(1e6, () => clock.sleep(1_000))).toBe(1);
     expect(await secondsOfThree(1e9, () => clock.sleep(1_000))).toBe(3);
   }));

@@ -1,4 +1,7 @@
-/** Starts this node's jobs when they are due, one after the other as Proxmox does. While nothing is due, it only reads files. */
+/**
+ * Starts this node's jobs when they are due. Short runs follow each other, so that a paused guest does not wait for LVM's
+ * lock. A longer one goes on beside them, and src/model/transfers/ shares the link. While nothing is due, it only reads files.
+ */
 
 import { obstacleOf, reasonOf } from "../../../../errors.ts";
 import { clock } from "../../../../host/clock.ts";
@@ -13,16 +16,31 @@ import { findHindrance } from "../../../activity/read.ts";
 import type { Cluster } from "../../../cluster.ts";
 import { parseQueue, QUEUE_FILE } from "../../../records/initial-syncs.ts";
 import { hasCurrentFiles, untilMembershipChanges } from "../../../splits/current-files.ts";
+import { SMALL_MS } from "../../../transfers/decide.ts";
+import { hasTurn } from "../turn.ts";
 import { applyFate, dropOrphanedSyncs, fateOf, forgetRuns } from "./follow.ts";
 
 const MINUTE_MS = 60_000;
 /** The guests are also read this often if no watched file shows a change. */
 const REREAD_MS = 20 * MINUTE_MS;
+/** Each run is a process. The admission leaves far fewer than this running, unless LVM hangs or whole disks are compared. */
+const MOST_RUNS = 8;
+/** A job that waits for its turn asks again after this time. */
+const TURN_MS = 10_000;
+/** A job that has been due for this long goes before any that becomes due later. */
+const PATIENCE_MS = 15 * MINUTE_MS;
+
+interface Run {
+  readonly sinceMs: number;
+  /** When to ask systemd whether it has ended. */
+  readonly lookMs: number;
+}
 
 export class Scheduler {
   /** A run that has given way, or was killed, leaves its job due. This keeps it from starting again at once. */
   private readonly triedMs = new Map<string, number>();
-  private running: { readonly guest: string; readonly sinceMs: number } | undefined;
+  /** By guest. */
+  private readonly runs = new Map<string, Run>();
   /** The jobs that there were at the last search for snapshots without one. */
   private sweptJobs: string | undefined;
   private version: string | undefined;
@@ -41,19 +59,41 @@ export class Scheduler {
 
   private async work(): Promise<number> {
     const { cluster } = this;
-    if (this.running && !(await isSyncing(cluster.here, this.running.guest))) this.running = undefined;
+    for (const [guest, { sinceMs, lookMs }] of this.runs) {
+      if (lookMs > clock.monotonic()) continue;
+      if (await isSyncing(cluster.here, guest)) this.noteRun(guest, sinceMs);
+      else this.runs.delete(guest);
+    }
     let plan = await this.plan(cluster);
     if (plan.chores.length > 0 || plan.due.length > 0) {
       if (!(await hasCurrentFiles(cluster))) return 15_000;
       const guarded = untilMembershipChanges(cluster);
       plan = await this.plan(guarded);
       for (const chore of plan.chores) await logFailure(chore);
-      for (const job of plan.due) if (!this.running) await logFailure(() => this.start(guarded, job));
+      for (const job of plan.due) if (this.mayStart(job)) await logFailure(() => this.start(guarded, job));
     }
     // A node that has only replicas gets work through a change of the watched files.
-    if (!this.running && !plan.hasJobs && plan.chores.length === 0 && this.matched) return REREAD_MS;
-    if (!this.running) return Math.max(1_000, Math.min(MINUTE_MS, plan.nextMs - clock.now()));
-    return Math.min(MINUTE_MS, 2_000 + (clock.monotonic() - this.running.sinceMs) / 5);
+    if (this.runs.size === 0 && !plan.hasJobs && plan.chores.length === 0 && this.matched) return REREAD_MS;
+    const looks = [...this.runs.values()].map(({ lookMs }) => lookMs - clock.monotonic());
+    return Math.max(
+      1_000,
+      Math.min(MINUTE_MS, this.isBusy() ? Infinity : plan.nextMs - clock.now(), ...looks),
+    );
+  }
+
+  private noteRun(guest: string, sinceMs: number): void {
+    const ageMs = clock.monotonic() - sinceMs;
+    const ms = Math.min(ageMs < SMALL_MS ? SMALL_MS - ageMs : MINUTE_MS / 2, 2_000 + ageMs / 5);
+    this.runs.set(guest, { sinceMs, lookMs: clock.monotonic() + ms });
+  }
+
+  private isBusy(): boolean {
+    const isNew = ({ sinceMs }: Run) => clock.monotonic() - sinceMs < SMALL_MS;
+    return this.runs.size >= MOST_RUNS || [...this.runs.values()].some(isNew);
+  }
+
+  private mayStart({ guest }: ReplicationJob): boolean {
+    return !this.isBusy() && !this.runs.has(guest);
   }
 
   private async plan(cluster: Cluster) {
@@ -71,19 +111,21 @@ export class Scheduler {
         await dropOrphanedSyncs(config);
         this.sweptJobs = ids;
       });
-    const times = jobs
-      .filter(({ isEnabled }) => isEnabled && !this.running)
-      .map((job) => {
-        const state = states.find((one) => isSameReplica(one, job));
-        const ms = dueMs(job, state, members?.nodes.get(job.target)?.online === true);
-        const restMs = (this.triedMs.get(job.id) ?? -Infinity) + MINUTE_MS / 2 - clock.monotonic();
-        return { job, ms: restMs > 0 ? Math.max(ms, clock.now() + restMs) : ms };
-      });
-    // The job that has waited longest comes first, so that a frequent or a failing one cannot starve it.
-    const order = ({ id }: ReplicationJob) => this.triedMs.get(id) ?? -1;
+    const times = [];
+    for (const job of jobs.filter((one) => one.isEnabled && this.mayStart(one))) {
+      const state = states.find((one) => isSameReplica(one, job));
+      const scheduledMs = dueMs(job, state, members?.nodes.get(job.target)?.online === true);
+      const triedMs = (this.triedMs.get(job.id) ?? -Infinity) - clock.monotonic() + clock.now();
+      const ms = Math.max(scheduledMs, triedMs + MINUTE_MS / 2);
+      const isQueued = ms <= clock.now() && !(await hasTurn(here, job, state?.queued));
+      times.push({ job, ms: isQueued ? clock.now() + TURN_MS : ms });
+    }
+    // The job that would first miss a whole run comes first, so that a short schedule holds.
     const due = times
-      .flatMap(({ job, ms }) => (ms <= clock.now() ? job : []))
-      .sort((a, b) => order(a) - order(b));
+      .filter(({ ms }) => ms <= clock.now())
+      .map(({ job, ms }) => ({ job, lateMs: Math.min(nextRunMs(job.schedule, ms), ms + PATIENCE_MS) }))
+      .sort((a, b) => a.lateMs - b.lateMs)
+      .map(({ job }) => job);
     return { chores, due, hasJobs: jobs.length > 0, nextMs: Math.min(...times.map(({ ms }) => ms)) };
   }
 
@@ -129,7 +171,7 @@ export class Scheduler {
     const queue = parseQueue((await here.text(QUEUE_FILE)) ?? "")?.copies ?? [];
     if (queue.some((one) => isSameReplica(one, { guest, target }))) return;
     if (await findHindrance(config, "sync", { id: guest }, { target })) return;
-    if (await startRun(here, id, "due")) this.running = { guest, sinceMs: clock.monotonic() };
+    if (await startRun(here, id, "due")) this.noteRun(guest, clock.monotonic());
   }
 }
 
