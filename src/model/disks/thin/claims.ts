@@ -1,10 +1,11 @@
 /** Keeps transfers that run at once from counting on the same free space. Each claims its own in its ticket. */
 
+import type { Host } from "../../../host/host.ts";
 import type { PveNode } from "../../../pve/nodes.ts";
 import { freedBy } from "../../../storage/thin/freed.ts";
-import { findLv, lvPath } from "../../../storage/thin/list.ts";
+import { findLv, type LvName, lvPath } from "../../../storage/thin/list.ts";
 import type { SpaceNeed } from "../../storages/space.ts";
-import type { SpaceClaim } from "../../transfers/board.ts";
+import { Board, type SpaceClaim } from "../../transfers/board.ts";
 import { isNegligible } from "../../transfers/decide.ts";
 import { partialName } from "./layout.ts";
 import { readThin, type ThinNode } from "./pools.ts";
@@ -21,6 +22,16 @@ export function claimsFor(there: ThinNode, copies: readonly SpaceNeed[]): SpaceC
       return { vg: pool.vg, pool: pool.name, name, partial, bytes };
     });
   });
+}
+
+/** What the transfers that commands are waiting for take in a node's pool in all. If that is unknown, nothing is excused. */
+export async function claimedByCommands(node: Host, { vg, name }: LvName): Promise<number> {
+  const tickets = await Board.open(node)
+    .then((board) => board.others({ id: "" }))
+    .catch(() => []);
+  return tickets
+    .flatMap(({ kind, to, claims }) => (kind === "command" && to === node.name ? claims : []))
+    .reduce((sum, one) => sum + (one.vg === vg && one.pool === name ? one.bytes : 0), 0);
 }
 
 /**

@@ -6,7 +6,7 @@ import { readThinStates } from "../../../../src/pve/replication/thin-state.ts";
 import { stopUnit } from "../../../sim/programs/systemd.ts";
 import type { Simulator } from "../../../sim/simulator.ts";
 import { lvsOn, thinPoolOn, usageOf } from "../../../sim/thin-pools.ts";
-import { ratesOf } from "../../../sim/uplink.ts";
+import { limitUplinks, ratesOf } from "../../../sim/uplink.ts";
 import { before, replicate } from "../../guests/replication/simulated.ts";
 import { findings } from "../disks/thin/service/simulated.ts";
 import { add, atHome, HOUR, hasArrived, MINUTE, untilArrived, worstAges } from "./home.ts";
@@ -149,6 +149,15 @@ test("what a transfer has already written is not counted twice", () =>
     await sim.wait(20 * MINUTE);
     await untilArrived(sim, add(sim, "101", 0.3e9), 6 * MINUTE);
     expect(hasArrived(sim, first)).toBe(false);
+  }));
+
+test("the watch over a pool does not take a migration on a fast link for a guest that is filling it", () =>
+  atHome({ 100: { schedule: "2099-01-01" } }, async (sim) => {
+    limitUplinks(sim, 1_000);
+    thinPoolOn(sim.node("pve2")).dataBytes = 20e9;
+    const write = add(sim, "100", 18.6e9);
+    await sim.run("pve1", ({ here, replication }) => replication.run(here, "100-thin0", "for a move"));
+    expect(hasArrived(sim, write)).toBe(true);
   }));
 
 test("syncs that each have the rate of automatic replication stay below it together", () =>

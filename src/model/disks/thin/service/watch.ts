@@ -24,6 +24,7 @@ import { type PoolWatch, THIN_POOLS_STATE, type WatchedPool } from "../../../rec
 import { decideSpace, shortageOf } from "../../../space/decide.ts";
 import { LIMITS } from "../../../space/limits.ts";
 import { union } from "../../replicas.ts";
+import { claimedByCommands } from "../claims.ts";
 import { growingIn, isIn, pointsIn, type ThinHolding, transfersIn } from "../holdings.ts";
 import {
   hasRunningGuest,
@@ -76,8 +77,13 @@ export class PoolWatcher {
       const [id, share, atMs] = [lvPath(pool), fullness(pool), clock.monotonic()];
       const last = this.samples.get(id);
       this.samples.set(id, { atMs, share });
+      const racesBy = (grown: number) =>
+        last !== undefined && share + (grown * LEAD_MS) / (atMs - last.atMs) >= 1;
+      const grown = share - (last?.share ?? share);
+      // A failback may fill the pool quickly and beyond the level of syncs, but stops at a limit of its own.
       const isRacing =
-        last !== undefined && share + ((share - last.share) * LEAD_MS) / (atMs - last.atMs) >= 1;
+        racesBy(grown) &&
+        racesBy(grown - (await claimedByCommands(this.cluster.here, pool)) / pool.sizeBytes);
       const isShort = shortageOf(poolOfStatus(pool), { purpose: isRacing ? "guests" : "emergency" });
       const spent = this.exhausted.get(id);
       if (pool.isDamaged || (spent?.transactionId === pool.transactionId && atMs < spent.untilMs)) continue;
