@@ -137,11 +137,11 @@ export class FilePool {
 
   /** The script can reach neither this machine's devices nor its LVM. Not every file system has direct I/O. */
   argv(program: readonly [string, string, string, "--"], ...args: string[]): Argv {
-    const script = (this.prelude + program[2])
+    const script = program[2]
       .replace(/(?<=['"])\/(?=dev\/(?!null)|run|var\/lib)/g, `${this.dir}/`)
       .replace(":/usr/sbin:/sbin", "")
       .replace("Fcntl::O_DIRECT()", "0");
-    return ["env", `PATH=${this.dir}/bin:/usr/bin:/bin`, "perl", "-e", script, "--", ...args];
+    return ["env", `PATH=${this.dir}/bin:/usr/bin:/bin`, "perl", "-e", this.prelude + script, "--", ...args];
   }
 
   run(...args: string[]) {
