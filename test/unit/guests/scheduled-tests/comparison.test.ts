@@ -3,12 +3,14 @@ import { testFailoverPart } from "../../../../src/guests/index.ts";
 import { readStatus } from "../../../../src/health/overview.ts";
 import { parseState } from "../../../../src/host/state-file.ts";
 import { TEST_UNIT, TESTS_STATE } from "../../../../src/model/records/scheduled-tests.ts";
+import { UPGRADE_RECORD } from "../../../../src/model/records/upgrade.ts";
 import { TEST_FAILOVER } from "../../../../src/model/settings/keys.ts";
 import { applySettings } from "../../../../src/settings/apply.ts";
 import { stopUnit } from "../../../sim/programs/systemd.ts";
 import { readTimes } from "../../../sim/programs/thin-streams.ts";
 import { type Simulator, simulate } from "../../../sim/simulator.ts";
 import { lvOn, lvsOn } from "../../../sim/thin-pools.ts";
+import { failing } from "../failover/on-simulator.ts";
 import { DAY_MS, set, skip } from "../restore/scheduled/on-simulator.ts";
 
 const GIB = 2 ** 30;
@@ -21,29 +23,29 @@ const apply = (sim: Simulator, node: string) =>
 const reads = (sim: Simulator) =>
   sim.logged(/pve1: volumes.pl digest \S+-100-/).map((line) => Number(line.split(" ").at(-2)) / GIB);
 
-/** Guest 100 has a disk of three steps, and its test is queued on pve2. */
+/** Guest 100 has a disk of three steps, and its test is queued before that of guest 101. */
+async function queue(sim: Simulator, replicas: readonly string[]): Promise<void> {
+  await sim.addGuest("100", { replicas, config: "agent: 1\n" });
+  await sim.addGuest("101", { replicas: ["pve2"], config: "agent: 1\n" });
+  lvOn(sim.node("pve1"), "pve/vm-100-disk-0").size = 40 * GIB;
+  for (const index of replicas.keys()) await sim.runJob(`100-thin${index}`);
+  await set(sim, TEST_FAILOVER, "sun 3:00 UTC");
+  await apply(sim, "pve1");
+  skip(sim, 7 * DAY_MS);
+  await apply(sim, "pve1");
+  await sim.wait(20_000);
+  readTimes.set(sim, STEP_MS);
+}
+
 function it(title: string, body: (sim: Simulator) => Promise<void>): void {
-  const play = async (sim: Simulator) => {
-    await sim.addGuest("100", { replicas: ["pve2"], config: "agent: 1\n" });
-    await sim.addGuest("101", { replicas: ["pve2"], config: "agent: 1\n" });
-    lvOn(sim.node("pve1"), "pve/vm-100-disk-0").size = 40 * GIB;
-    await sim.runJob("100-thin0");
-    await set(sim, TEST_FAILOVER, "sun 3:00 UTC");
-    await apply(sim, "pve1");
-    skip(sim, 7 * DAY_MS);
-    await apply(sim, "pve1");
-    await sim.wait(20_000);
-    readTimes.set(sim, STEP_MS);
-    await body(sim);
-  };
-  test(title, () => simulate({ storage: "thin" }, play), 120_000);
+  test(title, () => simulate({ storage: "thin" }, (sim) => queue(sim, ["pve2"]).then(() => body(sim))));
 }
 
 /** The unit ends as it does at its time limit. */
-async function runFor(sim: Simulator, steps: number): Promise<void> {
-  await apply(sim, "pve2");
+async function runFor(sim: Simulator, steps: number, node = "pve2"): Promise<void> {
+  await apply(sim, node);
   await sim.wait(steps * STEP_MS);
-  stopUnit(sim.node("pve2"), TEST_UNIT);
+  stopUnit(sim.node(node), TEST_UNIT);
 }
 
 it("a comparison outlasts any number of runs and syncs, and lets the other guests go first", async (sim) => {
@@ -88,3 +90,28 @@ it("a test is overdue only once its comparison has stood still for a day", async
   skip(sim, 1.1 * DAY_MS);
   expect(await isOverdue()).toBe(true);
 });
+
+it("a comparison gives way to an upgrade, and keeps what it has read since its last record", async (sim) => {
+  readTimes.set(sim, 60_000);
+  await apply(sim, "pve2");
+  for (let second = 0; second < 600 && reads(sim).length < 2; second++) await sim.wait(1_000);
+  sim.node("pve2").write(UPGRADE_RECORD, "{}");
+  await sim.wait(STEP_MS);
+  expect(reads(sim)).toEqual([0, 16]);
+  sim.node("pve2").write(UPGRADE_RECORD, undefined);
+  await runFor(sim, 2);
+  expect(reads(sim)).toEqual([0, 16, 16, 32]);
+});
+
+test("a replica that could not be read is not read again while another one is compared", () =>
+  simulate({ storage: "thin" }, async (sim) => {
+    await queue(sim, ["pve2", "pve3"]);
+    const repair = failing(sim, /pve2: volumes.pl digest \S+-100-/);
+    const [{ on = "" } = {}] = stateOf(sim)?.testQueue ?? [];
+    await runFor(sim, 4.5, on);
+    repair();
+    await runFor(sim, 9, on);
+    expect(stateOf(sim)?.testResults.find(({ guest }) => guest === "100")?.message).toMatch(
+      /^its replica on pve2 could not be compared[^;]*$/,
+    );
+  }));

@@ -18,7 +18,7 @@ const MOCKS = {
   lvmconfig: 'echo "locking_dir=\\"$PWD/run\\""',
   vgcfgbackup: 'cp group "$3"',
   dmsetup: `case "$1 $4" in
-    status*) echo "0 9 thin-pool 7 $(cat use) $(cat held) rw";;
+    status*) echo "0 9 thin-pool 7 $(cat use) $(cat held) $(cat mode)";;
     table*) cat "table/$2";;
     info*) cat "$5";;
     *reserve*) echo 1 >held;;
@@ -60,6 +60,7 @@ export class FilePool {
     for (const [name, text] of Object.entries({
       use: "1/1000 1/1000",
       held: "-\n",
+      mode: "rw",
       open: "1",
       suspended: "Active",
     }))
@@ -103,6 +104,14 @@ export class FilePool {
       [336, this.chunk / 512],
     ];
     for (const number of [0, 1]) this.blocks[number] = block(number, 160_774, 0, fields);
+    this.write("dev/mapper/pve-data_tmeta", Buffer.concat(this.blocks));
+  }
+
+  /** Changes a word of a block of the metadata, and gives the block a right checksum. */
+  patchMetadata(number: number, at: number, word: number): void {
+    const data = this.blocks[number] ?? Buffer.alloc(0);
+    data.writeUInt32LE(word, at);
+    withChecksum(data, number < 2 ? 160_774 : 121_107);
     this.write("dev/mapper/pve-data_tmeta", Buffer.concat(this.blocks));
   }
 
@@ -163,6 +172,10 @@ function block(number: number, salt: number, flags: number, fields: readonly Ent
   data.writeUInt32LE(number, 8);
   for (const [at, ...values] of fields)
     for (const [index, value] of values.entries()) data.writeBigUInt64LE(BigInt(value), at + 8 * index);
+  return withChecksum(data, salt);
+}
+
+function withChecksum(data: Buffer, salt: number): Buffer {
   let crc = ~0;
   for (const byte of data.subarray(4)) {
     crc ^= byte;

@@ -45,7 +45,7 @@ class History {
 
   private newHost(name: string): ThinHost {
     const chunk = CHUNK * (1 + this.below(4));
-    const traits = { chunk, isZeroing: this.chance(0.6), ignoresDiscards: this.chance(0.2) };
+    const traits = { chunk, isZeroing: this.chance(0.7), ignoresDiscards: this.chance(0.2) };
     this.log.push(`${name} has ${JSON.stringify(traits)}`);
     return new ThinHost(name, traits);
   }
@@ -58,7 +58,7 @@ class History {
         }
       : undefined;
     const disk = this.from.blank(this.newSize(), external);
-    if (this.chance(0.6)) this.from.write(disk, 0, this.bytes(disk.size));
+    if (this.chance(0.8)) this.from.write(disk, 0, this.bytes(disk.size));
     this.log.push(`a new disk of ${disk.size} bytes, with the external origin ${external?.device}`);
     return disk;
   }
@@ -71,7 +71,7 @@ class History {
       place < 0.1
         ? 0
         : disk.size - length - (place < 0.3 ? 0 : BLOCK * this.below((disk.size - length) / BLOCK));
-    const kind = ["write", "write", "write", "zero", "rewrite", "discard", "discard"][this.below(7)];
+    const kind = ["write", "write", "zero", "zero", "rewrite", "discard", "discard"][this.below(7)];
     this.log.push(`${kind} ${length} bytes at ${at}`);
     if (kind === "discard") from.discard(disk, at, at + length);
     else if (kind === "rewrite") from.write(disk, at, disk.data.subarray(at, at + length));
@@ -79,9 +79,15 @@ class History {
   }
 
   private take(): string {
-    if (this.chance(0.1)) this.disk = this.newDisk();
-    else if (this.chance(0.25)) this.disk.size = this.newSize();
-    for (let count = this.below(12); count > 0; count--) this.change();
+    if (this.chance(0.08)) this.disk = this.newDisk();
+    else if (this.chance(0.1)) this.disk.size = this.newSize();
+    else if (this.chance(0.2)) this.disk.size = Math.min(CAPACITY, this.disk.size + EXTENT * this.below(10));
+    if (this.chance(0.3)) this.from.write(this.disk, 0, this.bytes(this.disk.size));
+    for (let count = this.below(16); count > 0; count--) this.change();
+    if (this.chance(0.4)) {
+      this.log.push("discard the end");
+      this.from.discard(this.disk, this.disk.size - BLOCK * this.below(400), this.disk.size);
+    }
     const name = `v${++this.taken}`;
     this.log.push(`take ${name} with ${this.disk.size} bytes`);
     this.from.put(name, this.from.snapshot(this.disk, [`id=${name}`], true));
@@ -93,10 +99,10 @@ class History {
     const { from, to, shared } = this;
     const fault = isDisturbed ? ["link", "link", "kill", "lvm"][this.below(4)] : undefined;
     // The faults depend on no timing, so that a seed can be played again.
-    let left = fault === "link" ? this.below(this.chance(0.5) ? 2e6 : 4e6) : Infinity;
+    const share = fault === "link" ? Math.sqrt(this.random()) : 1;
     to.killAtStep = fault === "kill" ? 1 + this.below(12) : 0;
     to.failAtCommand = fault === "lvm" ? 1 + this.below(4) : 0;
-    this.log.push(`send ${name} by ${basis}: ${[fault, left, to.killAtStep, to.failAtCommand]}`);
+    this.log.push(`send ${name} by ${basis}: ${[fault, share, to.killAtStep, to.failAtCommand]}`);
     try {
       await transferLv({
         ...{ from: from.host, to: to.host, pool: { vg: "pve", name: "data" }, name: COPY, limitPercent: 90 },
@@ -108,11 +114,8 @@ class History {
             : undefined,
         similar: basis === "sums" ? shared : undefined,
         async *through(stream) {
-          for await (const chunk of stream) {
-            yield chunk.subarray(0, left);
-            left -= chunk.length;
-            if (left < 0) return;
-          }
+          const whole = Buffer.concat(await Array.fromAsync(stream));
+          yield whole.subarray(0, Math.floor(share * whole.length));
         },
       });
       return true;
@@ -139,7 +142,7 @@ class History {
   }
 
   async sync(): Promise<void> {
-    const anyBasis = () => ["base", "base", "base", "sums", "sums", "nothing"][this.below(6)] ?? "";
+    const anyBasis = () => ["base", "base", "base", "base", "sums", "sums", "nothing"][this.below(7)] ?? "";
     let [name, basis] = [this.take(), anyBasis()];
     for (let faults = this.below(4); ; faults--) {
       const isComplete = await this.send(name, basis, faults > 0);

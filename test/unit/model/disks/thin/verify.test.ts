@@ -1,9 +1,10 @@
 import { expect, test } from "bun:test";
 import { driver } from "../../../../../src/model/disks/disks.ts";
+import { DAMAGED_TAG } from "../../../../../src/model/disks/thin/layout.ts";
 import { readSetup } from "../../../../../src/pve/guests/guest.ts";
 import { readTimes } from "../../../../sim/programs/thin-streams.ts";
 import { killAtSomeChanges, type Simulator } from "../../../../sim/simulator.ts";
-import { lvOn } from "../../../../sim/thin-pools.ts";
+import { lvOn, removeLv } from "../../../../sim/thin-pools.ts";
 import { errorOf, failing, failover, records } from "../../../guests/failover/on-simulator.ts";
 import { addWritten, bootAndSave, expectSaved, it, JOB } from "../../../guests/failover/on-thin.ts";
 import { add, expectCurrent, namesOn, owner, sync, THIN } from "./syncing.ts";
@@ -65,4 +66,47 @@ it("a comparison may read for more than half an hour", async (sim) => {
   await add(sim, { disks: ["local-lvm"] });
   readTimes.set(sim, 35 * 60_000);
   expect(await verify(sim)).toBe("equal");
+});
+
+it("a comparison takes any number of steps, and repeats one that fails", async (sim) => {
+  await add(sim, { disks: ["local-lvm"] });
+  lvOn(sim.node("pve1"), "pve/vm-100-disk-0").size = 100 * 2 ** 30;
+  await sim.runJob(JOB);
+  let count = 0;
+  sim.interceptors.push((line) =>
+    /pve2: volumes.pl digest/.test(line) && count++ % 2 === 0 ? { exitCode: 1, stderr: "gone" } : undefined,
+  );
+  expect([await verify(sim), count]).toEqual(["equal", 14]);
+});
+
+it("a version that its source removes during the last attempt is no failure", async (sim) => {
+  await add(sim, { disks: ["local-lvm"] });
+  let count = 0;
+  sim.interceptors.push((line) => {
+    if (!/pve1: volumes.pl digest/.test(line)) return undefined;
+    if (++count === 3) for (const path of namesOn(sim, "pve1")) removeLv(sim.node("pve1"), path);
+    return { exitCode: 1, stderr: "gone" };
+  });
+  expect(await verify(sim)).toBe("unknown");
+});
+
+it("a replica that is known to be damaged is not read again", async (sim) => {
+  await add(sim, { disks: ["local-lvm"] });
+  await damage(sim);
+  failing(sim, /volumes.pl digest/);
+  expect(await verify(sim)).toBe("different");
+});
+
+it("the damage is recorded even if a sync gets in the way", async (sim) => {
+  await add(sim, { disks: ["local-lvm"] });
+  // The first record fails, as it does if the sync renames the volume.
+  let isFirst = true;
+  sim.interceptors.push((line) => {
+    if (!isFirst || !line.includes(DAMAGED_TAG)) return undefined;
+    isFirst = false;
+    return { exitCode: 5, stderr: "Failed to find logical volume" };
+  });
+  await damage(sim);
+  const tags = namesOn(sim, "pve2").map((path) => lvOn(sim.node("pve2"), path).lv.tags);
+  expect(tags).toEqual([expect.arrayContaining([DAMAGED_TAG])]);
 });
