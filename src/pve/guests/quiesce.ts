@@ -1,20 +1,25 @@
+import { dirname } from "node:path/posix";
 import { bytesOf } from "../../host/bytes.ts";
-import type { Argv, Host } from "../../host/host.ts";
+import type { Argv, Host, Reader } from "../../host/host.ts";
 import { transientArgv } from "../../host/transient.ts";
 import { thinFailure } from "../../storage/thin/programs.ts";
+import { volumesOf } from "./config.ts";
 import { usesFuse } from "./fuse.ts";
 import { configPath, type GuestSetup } from "./guest.ts";
 import QUIESCE from "./quiesce.pl" with { type: "text" };
 
 /** It is a file, because systemd would expand the variables in a script's text. */
 const SCRIPT = "/run/tailmox/quiesce.pl";
-/** The guest agent's freeze may run the guest's own hooks, such as one that flushes a database. */
-const LIMIT_S = 300;
+/** Proxmox allows as much, because the agent may run the guest's own hooks, such as one that flushes a database. */
+const [FREEZE_S, THAW_S] = [3_600, 180];
+/** A release may begin its last attempt to thaw after a minute of others. */
+const RELEASE_S = THAW_S + 120;
 
 /**
  * Runs a command that takes snapshots of a guest's `volumes`, while the guest writes nothing. Only after "done" are they from
  * one instant, at which its configuration was `text`. A unit of its own lets the guest continue, whichever process dies.
- * A container that is using FUSE is never frozen, so its volumes can be a moment apart.
+ * A container that is using FUSE is never frozen, so its volumes can be a moment apart. So can a VM's EFI disk and TPM
+ * state, which are rarely written, and not in step with any file system.
  */
 export function whileQuiesced(
   node: Host,
@@ -23,40 +28,50 @@ export function whileQuiesced(
   command: Argv,
 ): Promise<"done" | "busy" | "changed"> {
   const { tool, id, text } = guest;
+  const seconds = 10 + 3 * volumes.length;
+  const limitS = RELEASE_S + FREEZE_S + seconds + RELEASE_S;
   const argv = transientArgv(["perl", SCRIPT, "run", tool, id], {
     unit: `tailmox-snapshot-${id}`,
     mode: "pipe",
     properties: [
       `ExecStopPost=/usr/bin/perl ${SCRIPT} release ${tool} ${id}`,
-      `RuntimeMaxSec=${LIMIT_S}`,
-      `TimeoutStopSec=${LIMIT_S}`,
+      `RuntimeMaxSec=${limitS}`,
+      `TimeoutStopSec=${RELEASE_S}`,
       // systemd must never kill an LVM command.
       "KillMode=process",
     ],
   });
   const [path, sha1] = [configPath(guest, node.name), Bun.SHA1.hash(bytesOf(text), "hex")];
-  const disks = volumes.length;
-  const mounted = guest.disks.filter(
-    ({ dataset }) => dataset !== undefined && volumes.includes(dataset),
-  ).length;
+  const attached = volumesOf(guest).filter(
+    ({ role, isCdrom }) => (role === "drive" || role === "mount") && !isCdrom,
+  );
+  const disks = guest.disks.filter(
+    ({ slot, dataset = "" }) => volumes.includes(dataset) && attached.some((one) => one.slot === slot),
+  );
   const input = JSON.stringify({
     path,
     sha1,
-    disks,
-    mounted,
+    disks: disks.length,
+    attached: attached.length,
     fuse: usesFuse(guest),
-    seconds: 10 + 3 * disks,
+    seconds,
     command,
   });
   const change = { what: `take snapshots of guest ${id}`, undo: "see tailmox help replication" };
   return node.change(change, async (writer) => {
     if ((await writer.text(SCRIPT)) !== QUIESCE) await writer.write(SCRIPT, QUIESCE, 0o600);
-    const result = await writer.run(argv, { input, timeoutMs: 3_000 * LIMIT_S });
+    const result = await writer.run(argv, { input, timeoutMs: 1_000 * (limitS + 2 * RELEASE_S) });
     if (/\.service (?:was )?already/.test(result.stderr)) return "busy";
     const outcome = OUTCOMES.find((one) => result.stdout.endsWith(`\n${one}\n`));
     if (result.exitCode === 0 && outcome) return outcome;
     throw thinFailure(node.name, `taking snapshots of guest ${id}`, result);
   });
+}
+
+/** Whether an earlier call may have left the guest frozen or paused. The next one then lets it continue. */
+export async function mayBeLeftStill(node: Reader, guest: string): Promise<boolean> {
+  const names = await node.list(dirname(SCRIPT));
+  return ["frozen", "paused", "unthawed"].some((marker) => names.includes(`quiesce-${guest}.${marker}`));
 }
 
 const OUTCOMES = ["done", "busy", "changed"] as const;

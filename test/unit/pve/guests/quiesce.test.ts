@@ -12,16 +12,22 @@ sub set { open my $f, '>', $_[0]; print $f $_[1]; open my $log, '>>', 'log'; pri
 sub PVE::Cluster::cfs_update { }
 sub PVE::QemuConfig::load_config { {} }
 sub PVE::QemuConfig::__snapshot_check_freeze_needed { (1, get('agent')) }
-sub PVE::QemuConfig::__snapshot_freeze { set(agent => 'frozen') }
+sub PVE::QemuConfig::__snapshot_freeze { set(agent => 'frozen') if !get('refuses') }
 sub PVE::QemuServer::Monitor::mon_cmd {
-    local $_ = $_[1];
-    die "got timeout\n" if /^guest/ && !get('agent');
+    (undef, local $_, my %options) = @_;
+    die "got timeout\n" if /^guest/ && !get('agent') || /thaw/ && $options{timeout} < (get('thaw-seconds') || 0);
+    return {} if /ping/;
+    return { error => {} } if /fsinfo/ && (get('agent') eq 'frozen' || !get('mounts')) || /thaw/ && get('agent') eq 'thawed';
+    my $controller = { domain => 0, bus => 0, slot => 5, function => 0 };
+    my $on = sub { [map { { 'pci-controller' => $controller, 'bus-type' => 'scsi', bus => 0, target => 0, unit => $_ } } @_] };
+    return [map { my ($type, @units) = split /:/; { type => $type, disk => $on->(@units) } } split ' ', get('mounts')] if /fsinfo/;
     /^query/ ? { status => get('vm') } : /status/ ? get('agent') : /thaw/ ? set(agent => 'thawed') : set(vm => /stop/ ? 'paused' : 'running');
 }
 1;`;
 const LOCK = "run/lock/qemu-server/lock-100.conf";
 const FILES = {
   ...{ log: "", vm: "running", agent: "thawed", ct: "RUNNING", config: "name: a\n", [LOCK]: "" },
+  mounts: "ext4:0 xfs:1",
   "PVE/QemuServer.pm": MODULE,
   "run/tailmox/other": "",
   "var/log/pve/tasks/active": "",
@@ -53,6 +59,7 @@ function quiesce(args: string, script = "", options: object = {}, wrapper: strin
     path: "/config",
     sha1: Bun.SHA1.hash(FILES.config, "hex"),
     disks: 2,
+    attached: 2,
     seconds: 30,
     command,
   };
@@ -75,9 +82,17 @@ function quiesce(args: string, script = "", options: object = {}, wrapper: strin
 }
 
 const WHOLE = "frozen paused snapshot running thawed";
+const FROZEN = "frozen snapshot thawed";
 
 test.each<[string, number, Record<string, string>, string]>([
-  ["qm", 2, {}, `${WHOLE} done`],
+  ["qm", 2, {}, `${FROZEN} done`],
+  ["qm", 3, { mounts: "ext4:0:1:2" }, `${FROZEN} done`],
+  ["qm", 2, { mounts: "ext4:0" }, `${FROZEN} done`],
+  ["qm", 3, { mounts: "ext4:0 xfs:0 vfat:1 iso9660:5" }, `${WHOLE} done`],
+  ["qm", 2, { mounts: "" }, `${WHOLE} done`],
+  ["qm", 2, { refuses: "1" }, "paused snapshot running done"],
+  ["qm", 1, { "thaw-seconds": "180" }, `${FROZEN} done`],
+  ["qm", 1, { agent: "" }, "snapshot done"],
   ["qm", 1, {}, "frozen snapshot thawed done"],
   ["qm", 2, { agent: "" }, "paused snapshot running done"],
   ["qm", 2, { agent: "frozen" }, "paused snapshot running done"],
@@ -90,7 +105,7 @@ test.each<[string, number, Record<string, string>, string]>([
   ["pct", 2, { ct: "FROZEN" }, "snapshot done"],
 ])("a guest of %s with %i disks and %j goes through: %s", (tool, disks, files, expected) => {
   put(files);
-  expect(quiesce(`run ${tool}`, "", { disks })).toBe(expected);
+  expect(quiesce(`run ${tool}`, "", { disks, attached: disks })).toBe(expected);
 });
 
 test.each([
@@ -103,28 +118,42 @@ test.each([
   expect(quiesce("run pct", "", { fuse: true })).toBe(expected);
 });
 
-test("a container is not frozen for a volume that it does not mount", () => {
-  expect(quiesce("run pct", "", { mounted: 1 })).toBe("snapshot done");
+test("a freeze of ours is undone when the agent answers again, however many runs later", () => {
+  put({ agent: "", "run/tailmox/quiesce-100.frozen": "7\n" });
+  for (const args of ["run qm", "release qm", "run qm"])
+    expect(quiesce(args, "", { disks: 1 })).not.toContain("failed");
+  put({ agent: "frozen", log: "" });
+  expect(quiesce("run qm")).toBe(`thawed ${FROZEN} done`);
+  put({ agent: "frozen", log: "" });
+  expect(quiesce("run qm", "", { disks: 1 })).toBe("snapshot done");
+}, 30_000);
+
+test("a VM that ends its freeze before the last snapshot, as Windows does, is paused from then on", () => {
+  expect(quiesce("run qm", "printf thawed >agent")).toBe("frozen snapshot changed");
+  put({ log: "" });
+  expect(quiesce("run qm", "printf thawed >agent")).toBe("frozen paused snapshot running done");
 });
 
 test.each([
   ["qm", WHOLE],
   ["pct", "FROZEN snapshot RUNNING"],
 ])("the unit's last command releases a guest of %s after SIGKILL", (tool, expected) => {
+  put({ mounts: "" });
   expect(quiesce(`run ${tool}`, "kill -KILL $PPID")).toEndWith("snapshot failed");
   expect(quiesce(`release ${tool}`)).toBe(expected);
 });
 
 test("the guest continues if the snapshot fails", () => {
-  expect(quiesce("run qm", "false")).toBe(`${WHOLE} failed`);
+  expect(quiesce("run qm", "false")).toBe(`${FROZEN} failed`);
 });
 
 test("the guest continues before a late command, which is not killed", () => {
   const late = "until grep -q thawed log; do sleep 0.05; done; echo ended >>log";
-  expect(quiesce("run qm", late, { seconds: 1 })).toBe(`${WHOLE} ended failed`);
+  expect(quiesce("run qm", late, { seconds: 1 })).toBe(`${FROZEN} ended failed`);
 });
 
 test.each(["echo lock >config", "printf running >vm"])("the snapshots do not count after: %s", (script) => {
+  put({ mounts: "" });
   expect(quiesce("run qm", script)).toEndWith("thawed changed");
 });
 
