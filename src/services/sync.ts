@@ -79,6 +79,7 @@ async function runJob(cluster: Cluster, id: string, isRequested: boolean): Promi
           mustStop,
           onWait,
           ...(!isRequested && onSchedule),
+          isScheduled: !isRequested,
           ...(isForMove && { purpose: "command" }),
         }),
       );

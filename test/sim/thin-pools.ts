@@ -43,7 +43,7 @@ export function addThinStorage(world: World, storage: ThinStorage = {}): void {
 export function addThinPool(node: SimNode, path: string, properties: Partial<ThinPool> = {}): void {
   node.thinPools.set(path, {
     ...{ dataBytes: 2 ** 40, metadataBytes: 2 ** 33, chunkBytes: 65_536, zeroes: true },
-    ...{ otherData: 0, otherMetadata: 0, sentBytes: 0, isReserved: false },
+    ...{ otherData: 0, otherMetadata: 0, sentBytes: 0, isReserved: false, snapshotCount: 0 },
     ...properties,
   });
 }
@@ -138,6 +138,8 @@ export function snapshotLv(node: SimNode, from: string, to: string, state: Parti
   const { data, size, lv } = origin;
   const usual = { pool: lv.pool, origin, isActive: false, skipsActivation: true };
   const snapshot = shareBlocks(createLv(node, to, { data, size, ...usual, ...state }), origin);
+  const pool = node.thinPools.get(lv.pool);
+  if (pool) pool.snapshotCount += 1;
   node.world.onThinSnapshot?.(node, from, to);
   return snapshot;
 }

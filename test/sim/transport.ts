@@ -8,7 +8,13 @@ import { openHost } from "../../src/host/host.ts";
 import { THIS_HOST } from "../../src/host/local.ts";
 import { noJournal } from "../../src/host/log.ts";
 import type { RunOptions, RunResult } from "../../src/host/run.ts";
-import { MEASURE_FREED, REPAIR_POOL, RUN_LVM, THIN_BLOCKS } from "../../src/storage/thin/programs.ts";
+import {
+  MEASURE_FREED,
+  READ_COUNT,
+  REPAIR_POOL,
+  RUN_LVM,
+  THIN_BLOCKS,
+} from "../../src/storage/thin/programs.ts";
 import { isInPve } from "./database.ts";
 import { FAULT_TEXT, faults, resultOf } from "./faults.ts";
 import { passesFirewall } from "./firewall.ts";
@@ -38,7 +44,7 @@ const SCRIPT_NAMES = new Map(
 );
 // These consist of several files, and are named after the last one.
 SCRIPT_NAMES.set(RUN_LVM[2], "lvm.pl").set(REPAIR_POOL[2], "pool.pl").set(THIN_BLOCKS[2], "volumes.pl");
-SCRIPT_NAMES.set(MEASURE_FREED[2], "freed.pl");
+SCRIPT_NAMES.set(MEASURE_FREED[2], "freed.pl").set(READ_COUNT[2], "counters.pl");
 
 /** Names a script of src/ by its file, whether it is passed as text or was installed. */
 function normalize(argv: readonly string[]): readonly string[] {

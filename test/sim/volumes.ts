@@ -34,6 +34,8 @@ export interface PoolRecord {
 /** A file system or a ZFS pool. */
 export interface Space {
   totalBytes: number;
+  /** How many snapshots it has ever taken. */
+  snapshotCount: number;
   /** The bytes that are in use beside the simulated volumes. */
   otherBytes: number;
 }

@@ -7,6 +7,7 @@ import { GIVE_UP_NOTE, THIN_SERVICE } from "../../model/parts/thin.ts";
 import type { PoolWatch, WatchedPool } from "../../model/records/thin-pools.ts";
 import { percentOf } from "../../model/space/limits.ts";
 import type { Trend } from "../../model/space/trend.ts";
+import { COUNT_LIMITS, describeCount, renewalAdvice } from "../../storage/thin/counters.ts";
 import type { Finding } from "../finding.ts";
 import { growthOf } from "./growth.ts";
 
@@ -20,6 +21,7 @@ export function thinPoolFindings({ members }: InspectedCluster): Finding[] {
       ...faults(name, pool),
       ...space(name, pool, trends?.thinPools.get(pool.id)),
       ...givenUp(name, pool),
+      ...worn(name, pool),
     ]);
     return [...ofPools, ...unsafeKernel(name, poolWatch?.kernel)];
   });
@@ -88,6 +90,22 @@ function givenUp(node: string, { id, givenUp: deleted }: WatchedPool): Finding[]
       what: `the thin pool ${id} on ${node} was almost full, so tailmox deleted ${deleted.what.join(", ")}`,
       why: `That was on ${utcTime(deleted.atMs)} UTC. No disk of a guest and no saved data was touched. Replication continues by itself when there is room. Without its sync snapshot, a guest's next sync reads the whole disks.`,
       fix: `free up space on ${node}. To see what uses it, run there: tailmox doctor --space. This finding ends after a day`,
+    },
+  ];
+}
+
+/** The second limit has its own ID, and so its own alert. */
+function worn(node: string, { id, snapshotCount = 0 }: WatchedPool): Finding[] {
+  if (snapshotCount < COUNT_LIMITS.advice) return [];
+  const isNear = snapshotCount >= COUNT_LIMITS.danger;
+  return [
+    {
+      id: isNear ? "thin-pool-worn-out" : "thin-pool-aging",
+      level: isNear ? "danger" : "advice",
+      members: [node],
+      what: describeCount(id, node, snapshotCount),
+      why: "Each sync and each restore point takes one for each disk, and deleting them gives none back. tailmox ends both at 95 %, because the pool would damage its volumes beyond its last snapshot. Less frequent syncs make it last longer.",
+      fix: renewalAdvice(id, node),
     },
   ];
 }

@@ -12,6 +12,8 @@ const poolJson = z.object({
   metadataPercent: z.number().optional(),
   /** The share of the pool that deleting all restore points and unfinished transfers would free, if it was measured. */
   historyPercent: z.number().optional(),
+  /** How far its counters are (src/storage/thin/counters.ts), once that is worth a warning. */
+  snapshotCount: z.number().optional(),
   /** What has outlasted an attempt to repair it. */
   faults: z.array(z.object({ id: line, what: line, fix: line })),
   /** What tailmox has deleted in a pool that was almost full, as opposed to the routine trimming of points. It is reported for a day after the last deletion. */

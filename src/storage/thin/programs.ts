@@ -5,6 +5,7 @@ import type { RunResult } from "../../host/run.ts";
 import { unreached } from "../../host/ssh.ts";
 import blocks from "./scripts/blocks.pl" with { type: "text" };
 import compress from "./scripts/compress.pl" with { type: "text" };
+import counters from "./scripts/counters.pl" with { type: "text" };
 import device from "./scripts/device.pl" with { type: "text" };
 import freed from "./scripts/freed.pl" with { type: "text" };
 import lvm from "./scripts/lvm.pl" with { type: "text" };
@@ -24,6 +25,9 @@ export const THIN_BLOCKS = program("run_verb", [lvm, pool, device, metadata, com
 
 /** Takes VG/POOL, and measures sets of volumes. It activates nothing, and releases the metadata that it reserves. */
 export const MEASURE_FREED = declareReading(program("print_freed", [lvm, pool, device, metadata, freed]));
+
+/** Takes VG/POOL, and prints the higher of its two counters. */
+export const READ_COUNT = declareReading(program("print_count", [lvm, pool, device, metadata, counters]));
 
 function program(entry: string, files: readonly string[]) {
   return ["perl", "-e", `${files.join("")}main(\\&${entry});\n`, "--"] as const;

@@ -105,7 +105,7 @@ function poolRow(node: SimNode, path: string): Row {
     lv_attr: `twi-aot${pool.zeroes ? "z" : "-"}${metadata === 1 ? "M" : data === 1 ? "D" : "-"}-`,
     ...{ lv_uuid: `${node.name}-${path}`, lv_size: pool.dataBytes, lv_metadata_size: pool.metadataBytes },
     ...{ data_percent: percent(data), metadata_percent: percent(metadata) },
-    ...{ chunk_size: pool.chunkBytes, transaction_id: transactionOf(node) },
+    ...{ chunk_size: pool.chunkBytes, transaction_id: transactionOf(node, path) },
     ...{ vg_mda_size: GROUP_BYTES, vg_mda_free: GROUP_BYTES / 2 - 1_000 * lvsOn(node).length },
   };
 }
@@ -156,9 +156,9 @@ function lvs({ node, args }: Call): string | undefined {
 
 const deviceOf = (path: string) => `${path.replaceAll("-", "--").replace("/", "-")}-tpool`;
 
-/** Like the real ID, it changes when a volume is created or removed. */
-function transactionOf(node: SimNode): number {
-  return Bun.hash.crc32([...node.volumes.keys()].join());
+/** Like the real ID, it changes when a volume is created or removed, and grows by two for each snapshot. */
+function transactionOf(node: SimNode, path: string): number {
+  return 2 * thinPoolOn(node, path).snapshotCount + (Bun.hash.crc32([...node.volumes.keys()].join()) % 1e6);
 }
 
 function statusOf(node: SimNode, path: string): string {
@@ -167,7 +167,7 @@ function statusOf(node: SimNode, path: string): string {
     return pool.fault === "failed" ? `${deviceOf(path)}: 0 ${pool.dataBytes / 512} thin-pool Fail\n` : "";
   const used = (share: number, blocks: number) => `${Math.round(share * blocks)}/${blocks}`;
   return [
-    `${deviceOf(path)}: 0 ${pool.dataBytes / 512} thin-pool ${transactionOf(node)}`,
+    `${deviceOf(path)}: 0 ${pool.dataBytes / 512} thin-pool ${transactionOf(node, path)}`,
     used(metadata, Math.ceil(pool.metadataBytes / 4_096)),
     used(data, Math.ceil(pool.dataBytes / pool.chunkBytes)),
     pool.isReserved ? "17" : "-",
@@ -249,6 +249,7 @@ export const programs: Record<string, Program> = {
     const sets = input.split("\n").slice(0, -1);
     return sets.map((set) => `${bytesOnlyInLvs(node, pathsIn(set))}\n`).join("");
   },
+  "counters.pl": ({ node, args: [path] }) => `${thinPoolOn(node, path).snapshotCount}\n`,
   /** A simulated command is atomic, so it leaves nothing to repair. */
   "pool.pl": ({ node, args: [path] }) => thinPoolOn(node, path) && "",
 };

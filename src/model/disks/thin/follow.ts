@@ -12,6 +12,7 @@ import { readSavedConfig } from "../../records/saved-configs.ts";
 import { isDamaged } from "./basis.ts";
 import { involves, isAmong } from "./layout.ts";
 import { type Pair, readSide, type Side } from "./pair.ts";
+import { assertCountLeft } from "./refusals.ts";
 import { type SendOptions, sendVersion } from "./send.ts";
 import { hasSkippedDisk } from "./skipped.ts";
 import { lvOf, pruneVersions, type StoredVersion } from "./store.ts";
@@ -192,6 +193,12 @@ async function copyPoints(
     if (options.isOverdue?.()) return false;
     if (await hasSkippedDisk(from, point)) continue;
     try {
+      await assertCountLeft(
+        to.node,
+        to.store,
+        point.disks.map(({ volume }) => volume),
+        "sync",
+      );
       const isNewest = point === from.versions.findLast(({ kind }) => kind === "point");
       const purpose = isNewest ? "new point" : "old point";
       if (!(await sendVersion(from.node, to.node, point, { ...options, purpose, kind: "history" })))

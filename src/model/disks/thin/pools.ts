@@ -40,7 +40,7 @@ export interface ThinNode {
   /** The name that a volume has in LVM, or has to get. */
   lvNameOf(name: string): string;
   /** Whether a volume belongs in the pool that has this one. */
-  isPlaceOf(name: string, lv: Lv): boolean;
+  isPlaceOf(name: string, lv: Pick<Lv, "vg" | "pool">): boolean;
   /** Where a volume is, or has to be created. Throws E_COPY_STORAGE if the node has no pool for it. */
   placeOf(name: string): { readonly vg: string; readonly pool: string; readonly lv: string };
 }

@@ -5,10 +5,13 @@ import type { Reader } from "../../../host/host.ts";
 import { versionThere } from "../../../host/program.ts";
 import { snapshotNames } from "../../../pve/guests/config.ts";
 import type { GuestSetup } from "../../../pve/guests/guest.ts";
+import { COUNT_LIMITS, countFrom, describeCount, renewalAdvice } from "../../../storage/thin/counters.ts";
+import { lvPath } from "../../../storage/thin/list.ts";
 import { thinObstacles } from "../../../storage/thin/support.ts";
 import { FIRST_WITH_THIN, VERSION } from "../../../version.ts";
 import type { Cluster } from "../../cluster.ts";
 import { GIVE_UP_NOTE } from "../../parts/thin.ts";
+import type { ThinNode } from "./pools.ts";
 
 /** Throws E_COPY_STORAGE for an older tailmox in the cluster, and for an unsafe kernel on one of these nodes. */
 export async function assertThinReady(cluster: Cluster, ...nodes: readonly Reader[]): Promise<void> {
@@ -45,6 +48,24 @@ export async function assertNoOlderNodes(cluster: Cluster): Promise<void> {
     );
   });
   throwAll(await Promise.all(errors));
+}
+
+/** Throws E_COPY_STORAGE if a pool of these volumes must not take further snapshots for this purpose. */
+export async function assertCountLeft(
+  node: Reader,
+  thin: ThinNode,
+  volumes: readonly string[],
+  purpose: "sync" | "command",
+): Promise<void> {
+  for (const pool of new Set(thin.pools.values())) {
+    if (!volumes.some((name) => thin.isPlaceOf(name, { vg: pool.vg, pool: pool.name }))) continue;
+    const count = await countFrom(node, pool, COUNT_LIMITS[purpose]);
+    if (count !== undefined)
+      throw new UserError("E_COPY_STORAGE", describeCount(lvPath(pool), node.name, count), {
+        likely: "the pool would damage its volumes beyond its last snapshot, so tailmox takes no more",
+        fix: renewalAdvice(lvPath(pool), node.name),
+      });
+  }
 }
 
 export function thinNotes(guest: GuestSetup): string[] {

@@ -3,18 +3,15 @@
  *
  * 1. It saves a replica that must not be replaced (last-replica.ts).
  * 2. It finishes the transfer that an earlier run has begun.
- * 3. It takes a version, unless the guest is off and unchanged, and sends it if there is room (admit.ts).
+ * 3. It takes a version, unless the guest is unchanged (unchanged.ts), and sends it if there is room (admit.ts).
  * 4. It deletes the older syncs, and lets the target's points follow the source's (follow.ts).
  */
 
 import { UserError } from "../../../errors.ts";
-import { clock } from "../../../host/clock.ts";
 import { readOwner } from "../../../pve/files/pve-files.ts";
 import { volumeName } from "../../../pve/guests/storage.ts";
 import type { PveNode } from "../../../pve/nodes.ts";
 import type { ReplicaId } from "../../../pve/replication/jobs.ts";
-import { tagLv } from "../../../storage/thin/lvm.ts";
-import { wasWritten } from "../../../storage/thin/transfer.ts";
 import { isThin } from "../../../storage/volume-names.ts";
 import type { Cluster } from "../../cluster.ts";
 import { readFailovers, readOpenFailovers } from "../../records/failover-file.ts";
@@ -23,19 +20,22 @@ import { isBeingHandedOver } from "../../records/migration.ts";
 import { COMPARE_UNIT, GUEST_COPIES } from "../../records/protection.ts";
 import { replicatedGuest } from "../replicated-guest.ts";
 import { assertWorthTrying, sendSync } from "./admit.ts";
-import { isDamaged } from "./basis.ts";
 import { dropUnsent, fetchPoints, prunePoints, pruneSyncs, sendPoints } from "./follow.ts";
 import { isLinked, liveVolumes } from "./history.ts";
 import { findIrreplaceable, saveDiffering, saveReplica } from "./last-replica.ts";
 import { isAmong } from "./layout.ts";
 import { type Pair, readPair, type Side } from "./pair.ts";
 import { readPlacedPair } from "./places.ts";
+import { assertCountLeft } from "./refusals.ts";
 import { followNames } from "./renamed.ts";
 import type { SendOptions } from "./send.ts";
 import { lvOf, type StoredVersion } from "./store.ts";
-import { configHash, noVolume, takeVersion, whyBusy } from "./take.ts";
+import { noVolume, takeVersion, whyBusy } from "./take.ts";
+import { confirmUnchanged } from "./unchanged.ts";
 
 interface SyncOptions extends SendOptions {
+  /** No command waits for this run. */
+  readonly isScheduled?: boolean;
   /** This is told the reason for "busy". */
   onWait?(reason: string): void;
   /** This is told about a version before it is sent, and says whether to go ahead. */
@@ -77,7 +77,12 @@ export async function syncOnce(cluster: Cluster, job: Job, given: SyncOptions = 
       (await given.mustStop?.()) || (await readOwner(target.node, guest.id)) !== guest.home,
   };
   const begun = findBegun(source, target, volumes);
-  const unchanged = begun || irreplaceable ? undefined : await confirmUnchanged(pair, job.id);
+  const unchanged =
+    begun || irreplaceable
+      ? undefined
+      : await confirmUnchanged(pair, { volumes, job: job.id, mayBeRunning: given.isScheduled === true });
+  for (const { node, store } of unchanged ? [] : [source, target])
+    await assertCountLeft(node, store, volumes, given.purpose === "command" ? "command" : "sync");
   if (!unchanged && !given.purpose) await assertWorthTrying(pair, volumes, job.id);
   const version = begun ?? unchanged ?? (await takeFor(pair, job.id));
   if (typeof version === "string") return wait("Proxmox is changing the guest");
@@ -207,35 +212,3 @@ export async function takeFor(pair: Pair, job: string | undefined): ReturnType<t
   if (typeof version !== "string") await dropUnsent(pair);
   return version;
 }
-
-/** If the guest is off and still equals its replica, this gives the replica the present time, and returns it. */
-async function confirmUnchanged(pair: Pair, job: string | undefined): Promise<StoredVersion | undefined> {
-  const { guest, source, target } = pair;
-  const { replica } = target;
-  const own = source.versions.find(({ id }) => id === replica?.id);
-  if (!replica || !own || isDamaged(replica) || own.config !== configHash(guest)) return undefined;
-  if (own.takenOn !== guest.home || own.job !== job) return undefined;
-  const timeMs = Math.floor(clock.now());
-  const disks = own.disks.flatMap(({ volume, lv }) => {
-    const live = source.store.volumes.get(volume);
-    return live && !live.isOpen && lv.origin === live.name && lv.sizeBytes === live.sizeBytes
-      ? { live, lv }
-      : [];
-  });
-  if (disks.length !== thinVolumes(pair).length) return undefined;
-  // The question fails if Proxmox removes the disk meanwhile. Taking a version then gives way to that task.
-  for (const { live, lv } of disks)
-    if (await wasWritten(source.node, live, lvOf(lv)).catch(() => true)) return undefined;
-  for (const [{ node }, version] of [
-    [source, own],
-    [target, replica],
-  ] as const)
-    for (const { lv } of version.disks.slice(0, 1))
-      await tagLv(node, lvOf(lv), {
-        remove: lv.tags.filter((tag) => tag.startsWith(TIME)),
-        add: [TIME + timeMs],
-      });
-  return { ...own, timeMs };
-}
-
-const TIME = "tmx.timeMs=";

@@ -25,6 +25,7 @@ import {
   versionsIn,
   versionTags,
 } from "./layout.ts";
+import { assertCountLeft } from "./refusals.ts";
 import { makeRoom } from "./room.ts";
 import {
   deleteVersion,
@@ -59,6 +60,7 @@ export function takeVersion(
       home,
       unfinishedIn(store.lvs, guest.id).filter((one) => one.takenOn === home.name && one.takenFor === target),
     );
+    if (!target) await assertCountLeft(home, store, volumes, "sync");
     const needs = volumes.map((dataset) => ({ dataset, bytes: 0 }));
     await makeRoom(home, needs, { purpose: purposeOf(store, guest, purpose), guest: guest.id }, store);
     const label = await newLabel(cluster, home, store, guest, purpose, volumes);

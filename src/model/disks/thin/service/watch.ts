@@ -8,6 +8,7 @@ import { reasonOf } from "../../../../errors.ts";
 import { clock } from "../../../../host/clock.ts";
 import { usableState } from "../../../../host/state-file.ts";
 import { because } from "../../../../host/unattended.ts";
+import { COUNT_LIMITS, countFrom } from "../../../../storage/thin/counters.ts";
 import { poolTroubles, repairAdvice, repairPool } from "../../../../storage/thin/health.ts";
 import { findLv, type Lv, listThin, lvPath, type ThinListing } from "../../../../storage/thin/list.ts";
 import {
@@ -42,6 +43,8 @@ const FASTEST_BYTES_PER_MS = 2e6;
 const [SHORTEST_MS, LONGEST_MS] = [2_000, 60_000];
 /** Deleting takes time, so it begins early if the pool would be full within this time. */
 const LEAD_MS = 30_000;
+/** The counters are read again after this many transactions. */
+const RECOUNTED = 1_000;
 const REPORTED_MS = 86_400_000;
 /** A healthy sync of a large disk keeps its reservation for minutes. */
 const LASTING_MS = { suspended: 50_000, blocked: 50_000, reserved: 30 * 60_000 };
@@ -55,6 +58,8 @@ export class PoolWatcher {
   >();
   private readonly givenUp = new Map<string, string[]>();
   private readonly repaired = new Set<string>();
+  /** The transaction at which each pool's counters were last read. */
+  private readonly counted = new Map<string, number>();
   private troubledSinceMs = new Map<string, number>();
   private kernel: readonly PoolWatch["kernel"][] | undefined;
   private listed: { readonly key: string; readonly listing: ThinListing } | undefined;
@@ -200,12 +205,22 @@ export class PoolWatcher {
         dataPercent,
         metadataPercent: used && Math.floor(100 * used.metadata),
         historyPercent: room && Math.max(0, (dataPercent ?? 0) - Math.floor(100 * (1 - room))),
+        snapshotCount: await this.countOf(status, known?.snapshotCount),
         faults: status.isDamaged ? [damaged(status)] : faults,
         givenUp: this.takeGivenUp(id, known?.givenUp),
       });
     }
     this.troubledSinceMs = sinceMs;
     return pools;
+  }
+
+  private async countOf(pool: PoolStatus, known: number | undefined): Promise<number | undefined> {
+    const [id, transactionId] = [lvPath(pool), Number(pool.transactionId)];
+    if (pool.isDamaged || Math.abs(transactionId - (this.counted.get(id) ?? -Infinity)) < RECOUNTED)
+      return known;
+    const count = await countFrom(this.cluster.here, { ...pool, transactionId }, COUNT_LIMITS.advice);
+    this.counted.set(id, transactionId);
+    return count;
   }
 
   private takeGivenUp(id: string, known: WatchedPool["givenUp"]): WatchedPool["givenUp"] {
