@@ -137,6 +137,14 @@ describe("mount-saved.sh", () => {
     ]);
   });
 
+  test.each([
+    ["ext4", "errors=remount-ro"],
+    ["xfs", "nouuid"],
+  ])("mounts %s with %s, whatever its superblock says", (type, option) => {
+    const { calls } = mount({ blkid: `echo ${type}` });
+    expect(calls.find((call) => call.startsWith("mount "))).toContain(`noexec,${option} `);
+  });
+
   test.each(["mount", "mkdir"])("makes the zvol read-only again if %s fails", (program) => {
     const { stdout, calls } = mount({ [program]: "exit 1" });
     expect([stdout, calls.at(-1)]).toEqual(["", "zfs set readonly=on a/kept"]);

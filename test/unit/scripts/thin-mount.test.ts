@@ -30,11 +30,16 @@ test("a partition with a volume group gets no device", () => {
   });
 });
 
-test("a container's disk is mounted directly", () => {
+test("a container's disk is mounted directly, and cannot ask for a panic", () => {
   expect(mount({ partx: "exit 1", blkid: "echo ext4" })).toEqual({
     stdout: "at /run/saved/clone\n",
-    calls: ["mount -t ext4 -o ro,nosuid,nodev,noexec /dev/pve/clone /run/saved/clone"],
+    calls: ["mount -t ext4 -o ro,nosuid,nodev,noexec,errors=remount-ro /dev/pve/clone /run/saved/clone"],
   });
+});
+
+test.each(["512", "4096"])("partitions with sectors of %s bytes are found on any host disk", (size) => {
+  const partx = `case "$*" in *"-S ${size} "*) echo 1 2 4 ;; esac`;
+  expect(mount({ partx }).stdout).toBe("at /run/saved/clone-part1\n");
 });
 
 test("a failed mount leaves no loop device", () => {

@@ -12,8 +12,15 @@ list() { ls "$1" >/dev/null; echo "at $1"; [ -z "$since" ] || find "$1" -xdev -t
 show() {
   type=$(blkid -p -o value -s TYPE ${2:+-O "$2" -S "$3"} "$device") || return 0
   options=ro,nosuid,nodev,noexec
+  case $type in
+  # The guest's superblock may ask for a panic at any error (docs/facts/hosts.md#mounting-a-guests-file-system).
+  ext[234]) options=$options,errors=remount-ro ;;
   # Two points of one XFS have the same UUID.
-  case $type in ext[234] | btrfs | vfat | exfat) ;; xfs) options=$options,nouuid ;; ntfs) type=ntfs3 ;; *) return 0 ;; esac
+  xfs) options=$options,nouuid ;;
+  btrfs | vfat | exfat) ;;
+  ntfs) type=ntfs3 ;;
+  *) return 0 ;;
+  esac
   mkdir -p "$1"
   if ! mountpoint -q "$1"; then
     source=$device
@@ -30,7 +37,9 @@ ls "$device" >/dev/null
 # shellcheck disable=SC2174 # Only the last directory has to be private.
 mkdir -p -m 700 "${2%/*}"
 show "$2"
-# partx only reads the table here, and fails if there is none.
-partx -g -r -o NR,START,SECTORS - "$device" 2>/dev/null | while read -r number start sectors; do
+# partx only reads the table here, and fails if there is none. A guest's sectors need not be those of the host's
+# disk. Only a GPT can show that they have 4 KiB, and partx always prints units of 512 bytes.
+table() { partx -g -r -S "$1" -o NR,START,SECTORS - "$device" 2>/dev/null | grep .; }
+{ table 512 || table 4096; } | while read -r number start sectors; do
   show "$2-part$number" $((start * 512)) $((sectors * 512))
 done

@@ -28,7 +28,16 @@ mkdir -p -m 700 "${2%/*}"
 for device in "/dev/zvol/$1" "/dev/zvol/$1"-part*; do
   folder=$2${device#"/dev/zvol/$1"}
   type=$(blkid -p -o value -s TYPE "$device") || continue
-  case $type in ext[234] | xfs | btrfs | vfat | exfat) ;; ntfs) type=ntfs3 ;; *) continue ;; esac
+  options=ro,nosuid,nodev,noexec
+  case $type in
+  # The guest's superblock may ask for a panic at any error (docs/facts/hosts.md#mounting-a-guests-file-system).
+  ext[234]) options=$options,errors=remount-ro ;;
+  # Two points of one XFS have the same UUID.
+  xfs) options=$options,nouuid ;;
+  btrfs | vfat | exfat) ;;
+  ntfs) type=ntfs3 ;;
+  *) continue ;;
+  esac
   mkdir -p "$folder"
-  if mountpoint -q "$folder" || mount -t "$type" -o ro,nosuid,nodev,noexec "$device" "$folder"; then list "$folder"; else rmdir "$folder"; fi
+  if mountpoint -q "$folder" || mount -t "$type" -o "$options" "$device" "$folder"; then list "$folder"; else rmdir "$folder"; fi
 done
