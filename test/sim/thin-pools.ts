@@ -13,7 +13,7 @@ export const DISK_BYTES = 2 ** 30;
 /** What each volume takes of its pool's metadata. */
 const METADATA_BYTES = 8_192;
 export const EXTENT_BYTES = 4 * 2 ** 20;
-const LONGEST_NAME = 127;
+const [LONGEST_NAME, LONGEST_PATH] = [127, 124];
 
 export type Lv = Volume & { size: number; readonly lv: LvState };
 
@@ -103,9 +103,13 @@ function newState(node: SimNode, path: string): LvState {
 
 function assertFreeName(node: SimNode, path: string): void {
   const [group, name] = [dirname(path), basename(path)];
-  const isReserved = /^(?:snapshot|pvmove)|_(?:[ct](?:data|meta)|[mr]image|rmeta|pmspare|vorigin)/.test(name);
-  // The device mapper doubles each hyphen.
-  if (!/^[\w+.][\w+.-]*$/.test(name) || isReserved || path.replaceAll("-", "--").length > LONGEST_NAME)
+  const isReserved =
+    /^(?:snapshot|pvmove)|_(?:[ctv]data|[ctri]meta|[mr]image|mlog|pmspare|vorigin|w?corig|cpool|cvol|iorig)/.test(
+      name,
+    );
+  // The device mapper doubles each hyphen. LVM notices that only when it activates the volume.
+  const isLong = path.length > LONGEST_PATH || path.replaceAll("-", "--").length > LONGEST_NAME;
+  if (!/^[\w+.][\w+.-]*$/.test(name) || isReserved || isLong)
     throw new Exit(`  Logical volume name "${name}" is invalid.`, 3);
   if (node.volumes.has(path) || node.thinPools.has(path))
     throw new Exit(`  Logical Volume "${name}" already exists in volume group "${group}"`, 5);

@@ -1,6 +1,7 @@
 import type { Argv, Host } from "../../host/host.ts";
 import { type Lv, type LvName, lvPath, type ThinListing, type ThinPool } from "./list.ts";
 import { LVM_MS } from "./lvm.ts";
+import { escaped } from "./names.ts";
 import { REPAIR_POOL, thinFailure } from "./programs.ts";
 
 /** Prints the kernel's view of each active pool, without making it write its metadata. */
@@ -76,8 +77,8 @@ export function repairAdvice(pool: LvName, metadata: number | undefined): string
   );
 }
 
-export function deviceName({ vg, name }: LvName): string {
-  return [vg, name].map((part) => part.replaceAll("-", "--")).join("-");
+export function deviceName(lv: LvName): string {
+  return escaped(lvPath(lv)).replace("/", "-");
 }
 
 /**

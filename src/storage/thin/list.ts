@@ -4,13 +4,10 @@ import type { Argv, Reader } from "../../host/host.ts";
 import { rememberLast } from "../../host/remember-last.ts";
 import { isMissing } from "../../host/run.ts";
 import { trim } from "../../host/unix-text.ts";
+import { type LvName, storedName, withWholeName } from "./names.ts";
 import { thinFailure } from "./programs.ts";
 
-/** A logical volume or a thin pool. */
-export interface LvName {
-  readonly vg: string;
-  readonly name: string;
-}
+export type { LvName };
 
 /** A thin volume or a thin snapshot, which are the same thing. */
 export interface Lv extends LvName {
@@ -121,7 +118,16 @@ function parseListing(stdout: string): ThinListing | undefined {
         isSuspended: state === "s",
       });
   }
-  return { pools, lvs };
+  return { pools, lvs: withWholeNames(lvs) };
+}
+
+function withWholeNames(stored: readonly Lv[]): Lv[] {
+  const lvs = stored.map(withWholeName);
+  const names = new Map(lvs.flatMap((lv, at) => (lv === stored[at] ? [] : [[lvPath(lv), lv.name] as const])));
+  return lvs.map((lv) => {
+    const origin = names.get(`${lv.vg}/${lv.origin}`);
+    return origin === undefined ? lv : { ...lv, origin };
+  });
 }
 
 const HEALTH: Readonly<Record<string, ThinPool["health"]>> = { "-": "ok", D: "full", M: "read-only" };
@@ -131,6 +137,6 @@ export function findLv<T extends LvName>(among: readonly T[], { vg, name }: LvNa
 }
 
 /** The name that LVM's commands take. The device of an active volume has this path below /dev. */
-export function lvPath({ vg, name }: LvName): string {
-  return `${vg}/${name}`;
+export function lvPath(lv: LvName): string {
+  return `${lv.vg}/${storedName(lv)}`;
 }

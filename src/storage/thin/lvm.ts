@@ -3,6 +3,7 @@
 import type { Action } from "../../host/gate.ts";
 import type { Argv, Host } from "../../host/host.ts";
 import { type LvName, lvPath } from "./list.ts";
+import { nameTags, storedName } from "./names.ts";
 import { RUN_LVM, thinFailure } from "./programs.ts";
 
 interface NewLv {
@@ -33,7 +34,7 @@ export function snapshotCommand(snapshots: readonly NewSnapshot[]): Argv {
 type NewSnapshot = NewLv & { readonly origin: LvName };
 
 function snapshotArgv(snapshot: NewSnapshot): Argv {
-  return ["lvcreate", "-s", ...creation(snapshot), lvPath(snapshot.origin)];
+  return ["lvcreate", "-s", ...creation(snapshot.origin.vg, snapshot), lvPath(snapshot.origin)];
 }
 
 /** Creates an empty volume. LVM rounds its size up to whole extents. */
@@ -42,11 +43,14 @@ export function createLv(
   pool: LvName,
   lv: NewLv & { readonly sizeBytes: number },
 ): Promise<void> {
-  return change(host, [["lvcreate", "-V", `${lv.sizeBytes}b`, ...creation(lv), "--thinpool", lvPath(pool)]]);
+  return change(host, [
+    ["lvcreate", "-V", `${lv.sizeBytes}b`, ...creation(pool.vg, lv), "--thinpool", lvPath(pool)],
+  ]);
 }
 
-function creation({ name, tags = [], as }: NewLv): string[] {
-  return [...FLAGS[as], "-n", name, ...tags.flatMap((tag) => ["--addtag", tag])];
+function creation(vg: string, { name, tags = [], as }: NewLv): string[] {
+  const all = [...tags, ...nameTags({ vg, name })];
+  return [...FLAGS[as], "-n", storedName({ vg, name }), ...all.flatMap((tag) => ["--addtag", tag])];
 }
 
 export function growLv(host: Host, lv: LvName, sizeBytes: number): Promise<void> {
@@ -56,7 +60,13 @@ export function growLv(host: Host, lv: LvName, sizeBytes: number): Promise<void>
 /** LVM also renames a volume that is in use. */
 export function renameLv(host: Host, lv: LvName, name: string): Promise<void> {
   const action: Action = { verb: "rename", object: `${lvPath(lv)} to ${name}`, isRoutine: isOurs(lv) };
-  return change(host, [["lvrename", lv.vg, lv.name, name]], action);
+  const renamed = { vg: lv.vg, name };
+  const commands: Argv[] = [
+    ...nameTags(renamed).map((tag): Argv => ["lvchange", "--addtag", tag, lvPath(lv)]),
+    ["lvrename", lv.vg, storedName(lv), storedName(renamed)],
+    ...nameTags(lv).map((tag): Argv => ["lvchange", "--deltag", tag, lvPath(renamed)]),
+  ];
+  return change(host, commands, action);
 }
 
 interface Tags {

@@ -6,7 +6,7 @@ import { readThinStates, type ThinState, updateThinState } from "../../../pve/re
 import { roomBefore } from "../../space/limits.ts";
 import { RoomError } from "../../storages/space.ts";
 import { dropUnsent } from "./follow.ts";
-import { markOf } from "./history.ts";
+import { originsOf } from "./history.ts";
 import { asPool } from "./holdings.ts";
 import { type Judgement, judgeSync, markDisputed, presentChanges, syncWaits } from "./keep.ts";
 import { type Pair, readPair } from "./pair.ts";
@@ -39,8 +39,7 @@ export async function assertWorthTrying(
 ): Promise<void> {
   const { guest, source, target } = pair;
   const { waiting, changes } = await openRecord(pair, job);
-  const origins = source.store.lvs.filter(({ name }) => volumes.includes(name)).map(markOf);
-  if (!waiting || waiting.origins !== origins.join("+")) return;
+  if (!waiting || waiting.origins !== originsOf(source.store.lvs, volumes)) return;
   if (Math.abs(clock.now() - waiting.measuredMs) >= MEASURED_MS) return;
   const kept = waiting.isGuarded ? changes.kept : undefined;
   const purpose = !target.replica ? "replica" : kept ? "unusual sync" : "sync";

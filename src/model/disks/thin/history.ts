@@ -84,8 +84,18 @@ async function hasMoved(node: Reader, version: ThinVersion): Promise<boolean> {
 }
 
 /** It tells a volume from a later one with its name. It is short, because all tags share the volume group's metadata area. */
-export function markOf({ uuid }: StoredLv): string {
+export function markOf({ uuid }: Pick<StoredLv, "uuid">): string {
   return Bun.SHA256.hash(uuid, "hex").slice(0, 8);
+}
+
+/** Every disk of a version has the marks of all, so beyond this many, the rest share one. */
+const MOST_MARKS = 16;
+
+/** The `origins` of a version of these volumes. */
+export function originsOf(lvs: readonly StoredLv[], volumes: readonly string[]): string {
+  const marks = lvs.filter(({ name }) => volumes.includes(name)).map(markOf);
+  const rest = marks.splice(MOST_MARKS).join("+");
+  return [...marks, ...(rest === "" ? [] : [markOf({ uuid: rest })])].join("+");
 }
 
 function isSince({ timeMs }: ThinVersion, { end }: ListedTask): boolean {

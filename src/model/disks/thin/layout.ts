@@ -44,7 +44,7 @@ export interface VersionLabel {
   readonly takenFor?: string | undefined;
   /** When the last task began that had created, restored or deleted this VMID on `takenOn`, in seconds. */
   readonly lastTask?: number | undefined;
-  /** The marks of the volumes of which it was taken, joined with "+". They outlive its snapshots on `takenOn`. */
+  /** The marks of the volumes of which it was taken, joined with "+" (`originsOf`). They outlive its snapshots on `takenOn`. */
   readonly origins?: string | undefined;
   /** The number of the job for which it was taken, such as 0 for "100-thin0". It survives a change of the VMID. */
   readonly jobNumber?: number | undefined;

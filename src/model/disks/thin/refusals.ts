@@ -6,7 +6,8 @@ import { versionThere } from "../../../host/program.ts";
 import { snapshotNames } from "../../../pve/guests/config.ts";
 import type { GuestSetup } from "../../../pve/guests/guest.ts";
 import { COUNT_LIMITS, countFrom, describeCount, renewalAdvice } from "../../../storage/thin/counters.ts";
-import { lvPath } from "../../../storage/thin/list.ts";
+import { type LvName, lvPath } from "../../../storage/thin/list.ts";
+import { escaped, LONGEST_GROUP } from "../../../storage/thin/names.ts";
 import { thinObstacles } from "../../../storage/thin/support.ts";
 import { FIRST_WITH_THIN, VERSION } from "../../../version.ts";
 import type { Cluster } from "../../cluster.ts";
@@ -48,6 +49,36 @@ export async function assertNoOlderNodes(cluster: Cluster): Promise<void> {
     );
   });
   throwAll(await Promise.all(errors));
+}
+
+/** A volume group of the default size cannot list two versions of many more disks, and a sync needs both. */
+const MOST_DISKS = 128;
+
+/** Throws E_COPY_STORAGE if LVM could not hold the versions of these volumes. `pools` are theirs on both nodes. */
+export function assertWithinLimits(
+  title: string,
+  volumes: readonly string[],
+  pools: readonly LvName[],
+): void {
+  if (volumes.length > MOST_DISKS)
+    throw new UserError(
+      "E_COPY_STORAGE",
+      `${title} has ${volumes.length} disks, but a replica on LVM-thin can have only ${MOST_DISKS}`,
+      {
+        likely: "the area in which LVM lists its volumes is too small for the snapshots of more",
+        fix: 'delete unused disks, or leave some disks out with their option "Skip replication"',
+      },
+    );
+  const long = pools.find(({ vg }) => escaped(vg).length > LONGEST_GROUP);
+  if (long)
+    throw new UserError(
+      "E_COPY_STORAGE",
+      `the name of the volume group ${long.vg} has more than ${LONGEST_GROUP} characters, where a hyphen counts twice`,
+      {
+        likely: "LVM limits the names of a group and a volume together, so none would be left for snapshots",
+        fix: "stop its guests, give the group a shorter name with vgrename, and correct it in /etc/pve/storage.cfg",
+      },
+    );
 }
 
 /** Throws E_COPY_STORAGE if a pool of these volumes must not take further snapshots for this purpose. */

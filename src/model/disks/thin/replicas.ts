@@ -33,7 +33,7 @@ import { identityOf } from "./layout.ts";
 import { readPair, type Side, sideOf } from "./pair.ts";
 import { choosePools, readPlacedPair } from "./places.ts";
 import type { ThinNode } from "./pools.ts";
-import { assertNoOlderNodes, assertThinReady, thinNotes } from "./refusals.ts";
+import { assertNoOlderNodes, assertThinReady, assertWithinLimits, thinNotes } from "./refusals.ts";
 import { assertPlanned, dataBytes, planRoom } from "./room.ts";
 import { findUnsent, syncOnce, takeFor } from "./run.ts";
 import { receiveSeed } from "./send.ts";
@@ -119,6 +119,12 @@ function asReplica(cluster: Cluster, facts: Facts): Replica {
       mayRiskKernel ? assertNoOlderNodes(cluster) : assertThinReady(cluster, from, to),
     async assertSafe({ isAutomatic }) {
       if (isAutomatic) await assertThinReady(cluster, from, to);
+      // The target's storages have no aliases before the first sync.
+      const poolOf = ({ pools }: ThinNode, name: string) => pools.get(dirname(name));
+      assertWithinLimits(guest.title, names, [
+        ...names.flatMap((name) => poolOf(source.store, name) ?? []),
+        ...unsent.flatMap(({ dataset }) => poolOf(target.store, dataset) ?? []),
+      ]);
       const [purpose, snapshots] = [
         job ? "sync" : "replica",
         names.map((dataset) => ({ dataset, bytes: 0 })),
@@ -127,8 +133,6 @@ function asReplica(cluster: Cluster, facts: Facts): Replica {
         from.name,
         await planRoom(from, snapshots, { purpose: job ? "next base" : purpose }, source.store),
       );
-      // The target's storages have no aliases before the first sync.
-      const poolOf = ({ pools }: ThinNode, name: string) => pools.get(dirname(name));
       assertPlanned(to.name, await planRoom(to, unsent, { purpose, poolOf }, target.store));
     },
     settingsSteps: (settings) => (job ? [settingsStep(cluster, from, job, settings)] : []),

@@ -14,7 +14,7 @@ import type { PveNode } from "../../../pve/nodes.ts";
 import { renameLv, snapshotCommand } from "../../../storage/thin/lvm.ts";
 import { DISK_TASKS } from "../../activity/read.ts";
 import type { Cluster } from "../../cluster.ts";
-import { markOf, presentHistory } from "./history.ts";
+import { originsOf, presentHistory } from "./history.ts";
 import {
   involves,
   partialName,
@@ -154,10 +154,7 @@ async function newLabel(
     lastTask: (await readListedTasks(home, guest.id, REPLACING)).at(-1)?.start,
     jobNumber: sync?.job === undefined ? undefined : Number(/\d+$/.exec(sync.job)?.[0]),
     config: configHash(guest),
-    origins: store.lvs
-      .filter(({ name }) => volumes.includes(name))
-      .map(markOf)
-      .join("+"),
+    origins: originsOf(store.lvs, volumes),
     diskCount: volumes.length,
   };
 }
