@@ -12,6 +12,7 @@ import lvm from "./scripts/lvm.pl" with { type: "text" };
 import metadata from "./scripts/metadata.pl" with { type: "text" };
 import pool from "./scripts/pool.pl" with { type: "text" };
 import repair from "./scripts/repair.pl" with { type: "text" };
+import users from "./scripts/users.pl" with { type: "text" };
 import volumes from "./scripts/volumes.pl" with { type: "text" };
 
 /** Runs LVM commands, which are separated by ";", where nothing of ours can kill them. It stops at the first failure. */
@@ -28,6 +29,9 @@ export const MEASURE_FREED = declareReading(program("print_freed", [lvm, pool, d
 
 /** Takes VG/POOL, and prints the higher of its two counters. */
 export const READ_COUNT = declareReading(program("print_count", [lvm, pool, device, metadata, counters]));
+
+/** Sends SIGTERM to the programs that have a volume or a lock open. */
+export const END_USERS = program("end_users", [lvm, pool, users]);
 
 function program(entry: string, files: readonly string[]) {
   return ["perl", "-e", `${files.join("")}main(\\&${entry});\n`, "--"] as const;

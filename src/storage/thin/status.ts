@@ -4,7 +4,7 @@ import type { Argv, Host, Reader } from "../../host/host.ts";
 import { isMissing, waitFor } from "../../host/run.ts";
 import { deviceName, POOL_STATUS } from "./health.ts";
 import { findLv, type LvName, lvPath } from "./list.ts";
-import { thinFailure } from "./programs.ts";
+import { END_USERS, thinFailure } from "./programs.ts";
 
 export interface PoolStatus extends LvName {
   readonly sizeBytes: number;
@@ -65,22 +65,26 @@ async function ask(host: Reader, argv: Argv): Promise<string> {
   throw thinFailure(host.name, "dmsetup", result);
 }
 
+/** The commands with which the owner sees where a volume is mounted, and which processes have it open. */
+export function showUsers(lv: LvName): string {
+  return `lsblk /dev/${lvPath(lv)}; find /proc/*/fd -lname "$(realpath /dev/${lvPath(lv)})"`;
+}
+
 /** Asks the transfers that have one of tailmox's snapshots open to end. */
 export async function endUsers(host: Host, lv: LvName): Promise<void> {
-  await endUsersOf(host, `/dev/${lvPath(lv)}`);
+  await endUsersOf(host, "volume", lvPath(lv));
 }
 
 /** Ends tailmox's programs that hold or await the reservation. They release it, and no other program has this lock open. */
 export async function endReservation(host: Host, pool: LvName): Promise<void> {
-  if (await endUsersOf(host, `/run/tailmox/thin-${deviceName(pool)}.lock`))
+  if (await endUsersOf(host, "lock", `/run/tailmox/thin-${deviceName(pool)}.lock`))
     await waitFor(10_000, 500, async () => !findLv(await readPoolStatus(host), pool)?.isReserved);
 }
 
 /** Returns whether there were any. */
-function endUsersOf(host: Host, path: string): Promise<boolean> {
-  const argv: Argv = ["fuser", "-s", "-k", "-TERM", path];
-  return host.change(
-    { what: argv.join(" "), undo: "nothing" },
-    async (writer) => (await writer.run(argv, { timeoutMs: 20_000 })).exitCode === 0,
-  );
+function endUsersOf(host: Host, kind: "volume" | "lock", name: string): Promise<boolean> {
+  return host.change({ what: `end the programs that use ${name}`, undo: "nothing" }, async (writer) => {
+    const result = await writer.run([...END_USERS, kind, name], { timeoutMs: 20_000 });
+    return result.exitCode === 0 && Number(result.stdout) > 0;
+  });
 }

@@ -229,12 +229,11 @@ export function thinStream(
 }
 
 export const programs: Record<string, Program> = {
-  fuser({ node, args }) {
+  "users.pl"({ node, args: [kind, path = ""] }) {
     // A simulated reservation of ours takes no time.
-    if (args.at(-1)?.endsWith(".lock")) throw new Exit("");
-    for (const user of lvOn(node, args.at(-1)?.replace("/dev/", "") ?? "").lv.users)
-      Object.assign(user, { isAlive: false });
-    return "";
+    const users = kind === "lock" ? [] : [...(node.volumes.get(path)?.lv?.users ?? [])];
+    for (const user of users) Object.assign(user, { isAlive: false });
+    return `${users.length}\n`;
   },
   async "volumes.pl"({ node, sleep, args: [verb, path = "", otherPath, to] }) {
     if (verb === "digest") {

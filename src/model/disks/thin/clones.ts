@@ -16,6 +16,7 @@ import {
   unsealLv,
 } from "../../../storage/thin/lvm.ts";
 import { thinFailure } from "../../../storage/thin/programs.ts";
+import { showUsers } from "../../../storage/thin/status.ts";
 import {
   guestOfDisk,
   isSaved,
@@ -168,6 +169,6 @@ export function assertClosed({ name }: Host, lvs: readonly Lv[]): void {
   if (!open) return;
   throw new UserError("E_RESTORE_POINT", `${lvPath(open)} on ${name} is in use`, {
     likely: "it is mounted, or a guest has it open",
-    fix: `on ${name}, end what lsblk /dev/${lvPath(open)} or fuser -v /dev/${lvPath(open)} shows, then run the same command again`,
+    fix: `on ${name}, see what uses it: ${showUsers(open)}. End that, then run the same command again`,
   });
 }

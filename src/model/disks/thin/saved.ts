@@ -4,6 +4,7 @@ import { UserError } from "../../../errors.ts";
 import type { Host } from "../../../host/host.ts";
 import { type Lv, lvPath } from "../../../storage/thin/list.ts";
 import { renameLv, tagLv } from "../../../storage/thin/lvm.ts";
+import { showUsers } from "../../../storage/thin/status.ts";
 import { unsharedBytes } from "../../../storage/thin/transfer.ts";
 import { SAVED_PREFIX } from "../../../storage/volume-names.ts";
 import { nameOf, type SavedDisk } from "../../records/failovers.ts";
@@ -58,7 +59,7 @@ export function assertUnused({ name }: Host, lvs: readonly Lv[]): void {
     `${lvPath(open)} on ${name} cannot be set aside while it is in use`,
     {
       likely: "it is mounted, or a guest or a backup has it open",
-      fix: `on ${name}, see what uses it: lsblk /dev/${lvPath(open)}; fuser -v /dev/${lvPath(open)}`,
+      fix: `on ${name}, see what uses it: ${showUsers(open)}`,
     },
   );
 }

@@ -5,14 +5,14 @@ use warnings;
 use POSIX ();
 
 my $failure_status = 1;
-my @cleanups;
+my ($was_interrupted, @cleanups);
 
 # Perl's own status after `die` may be 255, which would look like a failure of ssh.
 sub main {
     my ($work) = @_;
     $ENV{PATH} .= ':/usr/sbin:/sbin';
     $ENV{LVM_SUPPRESS_FD_WARNINGS} = 1;
-    $SIG{$_} = sub { die "it was interrupted\n" } for qw(TERM INT HUP PIPE);
+    $SIG{$_} = sub { $was_interrupted = 1; die "it was interrupted\n" } for qw(TERM INT HUP PIPE);
     my $has_worked = eval { $work->(@ARGV); STDOUT->flush or die "cannot write the output: $!\n" };
     my $error = $@;
     $SIG{$_} = sub { } for qw(TERM INT HUP PIPE);

@@ -120,9 +120,14 @@ sub print_differing {
 }
 
 sub print_unshared {
-    my ($ranges, $bytes) = (changed_ranges(0, open_volumes(O_RDONLY, @_)), 0);
+    my @pair = @_ > 1 ? describe_volumes(@_) : ();
+    print @pair && is_pool_active(@pair) ? unopened_changes(@pair) : bytes_in(changed_ranges(0, open_volumes(O_RDONLY, @_))), "\n";
+}
+
+sub bytes_in {
+    my ($ranges, $bytes) = (@_, 0);
     while (my ($start, $end) = $ranges->()) { $bytes += $end - $start }
-    print "$bytes\n";
+    return $bytes;
 }
 
 sub print_needed {
@@ -151,19 +156,33 @@ sub print_unmatched {
 # The other volume may be smaller, so the end of its list is recognised by the checksum of nothing.
 sub is_last_sum { return $_[0] eq span_sum(unpack('Q>', $_[0]), '') }
 
-# Proxmox must be able to remove the disk at any time, so only its snapshot is opened. Its thin ID could then go to
-# another volume, which the second look at its UUID would show.
+# Proxmox must be able to remove the disk at any time, so it is not opened.
 sub print_written {
-    my ($name, $snapshot) = @_;
-    my ($base) = open_volumes(O_RDONLY, $snapshot);
-    my @list = (qw(lvs --noheadings --separator | -o), 'lv_full_name,pool_lv,thin_id,lv_uuid', $name);
-    my $report = output_of(@list);
-    my ($pool, $id) = $report =~ /^ *\Q$name\E\|([^|]+)\|(\d+)\|/m or die "$name is not a thin volume\n";
-    my $disk = { name => $name, id => $id, pool => $name =~ s{/.*}{/$pool}r, size => $base->{size} };
+    my ($disk, $snapshot) = describe_volumes(@_);
+    open_volumes(O_RDONLY, $snapshot->{name}) if !is_pool_active($snapshot);
+    print unopened_changes($disk, $snapshot) ? "yes\n" : "no\n";
+}
+
+sub is_pool_active { return -e '/dev/mapper/' . device_name($_[0]{pool}) . '-tpool' }
+
+# The bytes in which two volumes differ, from the metadata alone, which spares activating and deactivating them. A thin ID
+# could go to another volume meanwhile, so the answer "none" counts only after a second look at their UUIDs.
+sub unopened_changes {
     # A snapshot has the external origin of its disk.
-    $_->{backing} = '' for $disk, $base;
-    my @first = changed_ranges(0, $disk, $base)->();
-    print @first || output_of(@list) ne $report ? "yes\n" : "no\n";
+    my $bytes = bytes_in(changed_ranges(0, map { +{ %$_, backing => '' } } @_));
+    my $identities = sub { join ' ', map { @$_{qw(uuid id size)} } @_ };
+    return $bytes || ($identities->(describe_volumes(map { $_->{name} } @_)) eq $identities->(@_) ? 0 : $_[0]{size});
+}
+
+sub describe_volumes {
+    my @fields = qw(lv_full_name pool_lv thin_id lv_kernel_minor lv_size lv_uuid lv_attr lv_tags);
+    my $report = output_of(qw(lvs --noheadings --separator | --units b --nosuffix -o), join(',', @fields), @_);
+    return map {
+        my %volume = (name => $_);
+        (my $pool, @volume{qw(id minor size uuid attr tags)}) = $report =~ /^ *\Q$_\E\|([^|]+)\|(\d+)\|(-?\d+)\|(\d+)\|([^|]+)\|([^|]+)\|(\S*)/m
+            or die "$_ is not a thin volume\n";
+        +{ %volume, pool => s{/.*}{/$pool}r };
+    } @_;
 }
 
 sub tags_of { return split /,/, $_[0]{tags} }
@@ -177,15 +196,36 @@ sub open_volumes {
     my $lock = activation_lock();
     my %inactive = map { $_ => 1 } grep { !-e "/dev/$_" } @names;
     lvm(qw(lvchange -ay -K), sort keys %inactive) if %inactive;
-    my @volumes = map { +{ %{ open_device("/dev/$_", $flags) }, name => $_, was_inactive => $inactive{$_} } } @names;
-    my $report = output_of(qw(lvs --noheadings --separator | -o), 'lv_full_name,pool_lv,thin_id,lv_attr,lv_tags', @names);
-    for my $volume (@volumes) {
-        (my $pool, @$volume{qw(id attr tags)}) = $report =~ /^ *\Q$volume->{name}\E\|(\S+)\|(\d+)\|(\S+)\|(\S*)/m
-            or die "$volume->{name} is not a thin volume\n";
-        $volume->{pool} = $volume->{name} =~ s{/.*}{/$pool}r;
+    my @volumes = eval { open_nodes($flags, map { [$_, "/dev/$_"] } @names) };
+    die $@ if $was_interrupted;
+    if (!@volumes) {
+        # A link of udev can be missing or stale, whereas the kernel makes these nodes itself.
+        $inactive{ $_->{name} } = 1 for grep { $_->{minor} < 0 } describe_volumes(@names);
+        lvm(qw(lvchange -ay -K), sort keys %inactive) if %inactive;
+        @volumes = open_nodes($flags, map { [$_->{name}, "/dev/dm-$_->{minor}"] } describe_volumes(@names));
     }
+    $_->{was_inactive} = $inactive{ $_->{name} } for @volumes;
     push @cleanups, sub { close_volumes(@volumes) };
     return @volumes;
+}
+
+# It takes pairs of a name and a path. Device numbers are reused, so each device is compared with LVM's once it is open.
+sub open_nodes {
+    my ($flags, @nodes) = @_;
+    my @devices = map { open_device($_->[1], $flags) } @nodes;
+    return map {
+        my $device = shift @devices;
+        die "$device->{path} is not the device of $_->{name}\n" if (minor_of($device->{handle}) // $_->{minor}) != $_->{minor};
+        +{ %$_, %$device };
+    } describe_volumes(map { $_->[0] } @nodes);
+}
+
+# Without udev, LVM makes nodes of its own, which are named after the volume.
+sub minor_of {
+    my ($handle) = @_;
+    return $1 if (readlink('/proc/self/fd/' . fileno $handle) // '') =~ m{/dm-(\d+)\b[^/]*$};
+    my $number = (stat $handle)[6];
+    return -b _ ? $number & 0xff | $number >> 12 & 0xfff00 : undef;
 }
 
 # Proxmox's own volumes stay active, because it may be about to use them.

@@ -150,7 +150,7 @@ test("a disk is compared with its snapshot without being activated or opened", a
   for (const name of ["new", "copy"]) rmSync(`${pool.dir}/dev/pve/${name}`);
   expect([await written("new"), await written("copy")]).toEqual(["yes\n", "no\n"]);
   expect(String(pool.read("log"))).not.toContain("lvchange");
-  pool.mock("lvs", "cat lv/*; sed -i 's/$/-replaced/' lv/copy");
+  pool.mock("lvs", "cat lv/*; sed -i 's/|uuid-/&replaced/' lv/copy");
   expect(await written("copy")).toBe("yes\n");
 });
 

@@ -42,6 +42,8 @@ interface VolumeOptions {
  */
 export class FilePool {
   readonly dir = mkdtempSync(join(tmpdir(), "tailmox-thin-"));
+  /** How many snapshots the pool has taken. The next `add` stores it. */
+  snapshotTime = 0;
   private readonly blocks: Buffer[] = [Buffer.alloc(0), Buffer.alloc(0)];
   private readonly nodes = new Map<string, number>();
   private readonly roots: Entry[] = [];
@@ -89,7 +91,7 @@ export class FilePool {
     const { tags = `id=${name}`, size = data.length, transaction = 7, chunks, external = "" } = options;
     const id = this.roots.length + 1;
     this.write(`dev/pve/${name}`, data.subarray(0, size));
-    this.write(`lv/${name}`, `  pve/${name}|data|${id}|Vri-aotz-k|${tags}\n`);
+    this.write(`lv/${name}`, `  pve/${name}|data|${id}|${id}|${size}|uuid-${name}|Vri-aotz-k|${tags}\n`);
     this.write(`table/pve-${name.replaceAll("-", "--")}`, `0 ${size / 512} thin 1:3 ${id} ${external}\n`);
     const mappings = (chunks ?? this.chunksOf(data)).flatMap((one, at): Entry[] =>
       one ? [[at, one * 2 ** 24]] : [],
@@ -98,7 +100,7 @@ export class FilePool {
     const [root, details] = [this.tree(this.roots), this.tree([[id, 0, transaction, 0]])];
     const fields: Entry[] = [
       [32, 27_022_010],
-      [40, 2],
+      [40, 2 + this.snapshotTime * 2 ** 32],
       [320, root],
       [328, details],
       [336, this.chunk / 512],

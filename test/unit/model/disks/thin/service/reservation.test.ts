@@ -7,7 +7,7 @@ test("a program of ours that has reserved the metadata is ended, so that a delet
     const pool = thinPoolOn(sim.node("pve1"));
     pool.isReserved = true;
     sim.interceptors.push((line) => {
-      if (line !== "pve1: fuser -s -k -TERM /run/tailmox/thin-pve-data.lock") return undefined;
+      if (line !== "pve1: users.pl lock /run/tailmox/thin-pve-data.lock") return undefined;
       pool.isReserved = false;
       return {};
     });
