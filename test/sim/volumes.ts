@@ -34,8 +34,6 @@ export interface PoolRecord {
 /** A file system or a ZFS pool. */
 export interface Space {
   totalBytes: number;
-  /** How many snapshots it has ever taken. */
-  snapshotCount: number;
   /** The bytes that are in use beside the simulated volumes. */
   otherBytes: number;
 }
@@ -89,6 +87,8 @@ export interface ThinPool {
   metadataBytes: number;
   chunkBytes: number;
   zeroes: boolean;
+  /** How many snapshots it has ever taken. */
+  snapshotCount: number;
   /** The bytes that are in use beside the simulated volumes. */
   otherData: number;
   otherMetadata: number;

@@ -30,7 +30,7 @@ sub run {
     my ($request) = @_;
     my $is_expected = sub { sha1_hex(text_of("$root$request->{path}")) eq $request->{sha1} };
     # Loading Proxmox's modules takes a second, for which the lock is not needed.
-    load_modules() if $is_vm && instance();
+    load_modules($request->{agent}) if $is_vm && instance();
     release_earlier();
     my $unlock = lock_briefly() or return 'busy';
     my $outcome = eval {
@@ -95,9 +95,7 @@ sub quiesce_container {
 sub quiesce_vm {
     my ($request) = @_;
     my $has_several = $request->{disks} > 1;
-    PVE::Cluster::cfs_update();
-    my (undef, $has_agent) = PVE::QemuConfig->__snapshot_check_freeze_needed($vmid, PVE::QemuConfig->load_config($vmid), 0);
-    if ($has_agent && freeze_status() eq 'thawed') {
+    if ($request->{agent} && may_freeze() && freeze_status() eq 'thawed') {
         # A frozen agent does not answer this question.
         my $is_enough = $has_several && $request->{attached} - freezable_disks() < 2;
         mark($frozen, instance());
@@ -108,6 +106,12 @@ sub quiesce_vm {
     return if !$has_several || $relies_on_freeze || !is_running();
     mark($paused, instance(), pause_tasks());
     qmp('stop');
+}
+
+sub may_freeze {
+    load_modules(1);
+    PVE::Cluster::cfs_update();
+    return (PVE::QemuConfig->__snapshot_check_freeze_needed($vmid, PVE::QemuConfig->load_config($vmid), 0))[1];
 }
 
 sub freeze_status {
@@ -181,8 +185,11 @@ sub lxc_info {
     return (<$output> // '') =~ s/\s+//gr;
 }
 
+# The monitor alone takes a third of the time.
 sub load_modules {
-    require PVE::QemuServer;
+    my ($with_agent) = @_;
+    require PVE::QemuServer if $with_agent;
+    require PVE::QemuServer::Monitor;
 }
 
 sub qmp {

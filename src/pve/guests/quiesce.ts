@@ -53,6 +53,7 @@ export function whileQuiesced(
     sha1,
     disks: disks.length,
     attached: attached.length,
+    agent: guest.settings.has("agent"),
     fuse: usesFuse(guest),
     seconds,
     command,

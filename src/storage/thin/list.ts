@@ -48,9 +48,13 @@ export interface ThinListing {
   readonly lvs: readonly Lv[];
 }
 
-/** Lists all thin pools and volumes. A host without LVM has none. Throws if they cannot be read. */
-export async function listThin(host: Reader): Promise<ThinListing> {
-  const result = await host.run(LIST_THIN, { timeoutMs: 120_000 });
+/**
+ * Lists all thin pools and volumes. With `guest`, it may leave out the volumes that are not named after that VMID. A host
+ * without LVM has none. Throws if they cannot be read.
+ */
+export async function listThin(host: Reader, guest?: string): Promise<ThinListing> {
+  const selection = guest === undefined ? [] : ["--select", `lv_attr=~"^t" || lv_name=~"-${guest}-"`];
+  const result = await host.run([...LIST_THIN, ...selection], { timeoutMs: 120_000 });
   if (isMissing(result)) return { pools: [], lvs: [] };
   if (result.exitCode !== 0) throw thinFailure(host.name, "lvs", result);
   const listing = parseThin(result.stdout);

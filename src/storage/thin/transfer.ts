@@ -17,6 +17,8 @@ interface Transfer {
   /** A sealed volume, with the one of its tags that identifies its contents on every node. */
   readonly source: LvName & { readonly identity: string };
   readonly pool: LvName;
+  /** The VMID after which all volumes of this transfer are named, if that is known. */
+  readonly onlyGuest?: string | undefined;
   /** The provisional name of the copy. An earlier copy with this name is resumed, reused or replaced. */
   readonly name: string;
   /** The copy has these tags from the start. */
@@ -43,8 +45,8 @@ const [EMPTY, UNKNOWN] = ["empty", "unknown"];
 
 /** Leaves a complete and sealed copy, which the caller renames. After a failure the unfinished copy stays. */
 export async function transferLv(transfer: Transfer): Promise<void> {
-  const { from, to, source, pool, name } = transfer;
-  const [here, there] = await Promise.all([listThin(from), listThin(to)]);
+  const { from, to, source, pool, name, onlyGuest } = transfer;
+  const [here, there] = await Promise.all([listThin(from, onlyGuest), listThin(to, onlyGuest)]);
   const lv = identified(from, here, source, source.identity);
   const copy = { vg: pool.vg, name };
   const earlier = findLv(there.lvs, copy);

@@ -132,6 +132,9 @@ function volumeRow(node: SimNode, path: string, origin: string): Row {
 /** Each sync lists the volumes a dozen times, and few of them change. */
 const knownLines = new WeakMap<Lv, { readonly facts: readonly unknown[]; readonly line: string }>();
 
+/** How many rows each listing on a node has had, if a test has asked for that. */
+export const listings = new WeakMap<SimNode, number[]>();
+
 function lvs({ node, args }: Call): string | undefined {
   if (!args.includes("--separator")) return undefined;
   const [separator, fields = ""] = ["--separator", "-o"].map((name) => args[args.indexOf(name) + 1]);
@@ -157,7 +160,17 @@ function lvs({ node, args }: Call): string | undefined {
     return line;
   };
   const pools = [...node.thinPools.keys()].map((path) => format(path, poolRow(node, path)));
-  return [...pools, ...lvsOn(node).map(lineOf)].join("");
+  const selection = args.includes("--select") ? (args[args.indexOf("--select") + 1] ?? "") : undefined;
+  const part = selection === undefined ? "" : /^lv_attr=~"\^t" \|\| lv_name=~"(-\d+-)"$/.exec(selection)?.[1];
+  if (part === undefined) return undefined;
+  const lines = [
+    ...pools,
+    ...lvsOn(node)
+      .filter((path) => basename(path).includes(part))
+      .map(lineOf),
+  ];
+  listings.get(node)?.push(lines.length);
+  return lines.join("");
 }
 
 const deviceOf = (path: string) => `${path.replaceAll("-", "--").replace("/", "-")}-tpool`;

@@ -3,6 +3,8 @@ import { Exit, type Program } from "../world.ts";
 import { pausedGuests } from "./guests.ts";
 
 const units = () => new Set<string>();
+/** It has the last request that the script has got. */
+export const quiesceRequests = (): unknown[] => [];
 
 /** The outline of quiesce.pl in its unit, which outlives its caller. quiesce.test.ts runs the real script. */
 export const overrides: Record<string, Program> = {
@@ -10,6 +12,7 @@ export const overrides: Record<string, Program> = {
     if (!args.includes("/run/tailmox/quiesce.pl")) return undefined;
     const id = args.at(-1) ?? "";
     const { path, sha1, command }: { path: string; sha1: string; command: string[] } = JSON.parse(input);
+    node.remember(quiesceRequests)[0] = JSON.parse(input);
     const [running, paused] = [node.remember(units), node.remember(pausedGuests)];
     if (running.has(id)) throw new Exit(`Unit tailmox-snapshot-${id}.service was already loaded`);
     const isExpected = () => Bun.SHA1.hash(bytesOf(node.read(path) ?? ""), "hex") === sha1;

@@ -10,9 +10,9 @@ import { originsOf } from "./history.ts";
 import { asPool } from "./holdings.ts";
 import { type Judgement, judgeSync, markDisputed, presentChanges, syncWaits } from "./keep.ts";
 import { type Pair, readPair } from "./pair.ts";
-import { assertPlanned, planRoom, poolFor } from "./room.ts";
+import { assertPlanned, knowsData, planRoom, poolFor } from "./room.ts";
 import { type SendOptions, sendVersion } from "./send.ts";
-import type { StoredVersion } from "./store.ts";
+import { readStore, type StoredVersion } from "./store.ts";
 
 /** An initial sync has no job, and so no record. */
 async function openRecord(pair: Pair, job: string | undefined) {
@@ -54,12 +54,15 @@ export async function assertWorthTrying(
 
 /** Returns false if it was stopped. Throws what `sendVersion` throws. */
 export async function sendSync(
-  pair: Pair,
+  given: Pair,
   version: StoredVersion,
   job: string | undefined,
   options: SendOptions,
 ): Promise<boolean> {
-  const { cluster, guest, source, target } = pair;
+  const { cluster, guest, source, target } = given;
+  const volumes = version.disks.map(({ volume }) => volume);
+  const store = knowsData(source.store, volumes) ? source.store : await readStore(source.node);
+  const pair = { ...given, source: { ...source, store } };
   const { waiting, changes, write } = await openRecord(pair, job);
   let judgement: Judgement | undefined;
   let needs: NonNullable<ThinState["waiting"]>["needs"] = [];
@@ -68,6 +71,7 @@ export async function sendSync(
   try {
     const isSent = await sendVersion(source.node, target.node, version, {
       ...options,
+      onlyGuest: store.onlyGuest,
       async purposeFor(changedBytes) {
         if (options.purpose) return options.purpose;
         if (!target.replica) return "replica";

@@ -13,6 +13,7 @@ import { isDamaged } from "./basis.ts";
 import { involves, isAmong } from "./layout.ts";
 import { type Pair, readSide, type Side } from "./pair.ts";
 import { assertCountLeft } from "./refusals.ts";
+import { knowsData } from "./room.ts";
 import { type SendOptions, sendVersion } from "./send.ts";
 import { hasSkippedDisk } from "./skipped.ts";
 import { lvOf, pruneVersions, type StoredVersion } from "./store.ts";
@@ -44,11 +45,15 @@ export async function pruneSyncs(pair: Pair, newest: StoredVersion, options: Sen
   };
   return routinely(`a newer sync of guest ${guest.id} is complete`, async () => {
     await mark({ add: former.map((name) => FORMER + name) });
-    await pruneVersions(target.node, older);
-    await pruneVersions(source.node, [
-      ...source.versions.filter(isObsolete),
-      ...source.unfinished.filter((one) => isObsolete(one) || one.takenOn !== guest.home),
-    ]);
+    await pruneVersions(target.node, older, newest);
+    await pruneVersions(
+      source.node,
+      [
+        ...source.versions.filter(isObsolete),
+        ...source.unfinished.filter((one) => isObsolete(one) || one.takenOn !== guest.home),
+      ],
+      newest,
+    );
     for (const name of former) {
       const isDone = await clearFormerNode(pair, name, newest, options).catch((error: unknown) => {
         console.error(`guest ${guest.id}: its snapshots stay on ${name}: ${reasonOf(error)}`);
@@ -153,7 +158,7 @@ export async function sendPoints(
     job === undefined ? [] : ((await readThinStates(source.node, guest.id))[id.target]?.sentPoints ?? []);
   const points = missingPoints(source, target, newest).filter(({ name }) => !sent.includes(name));
   const isDone = await copyPoints(source, target, points, forAWhile(options));
-  const { versions } = points.length > 0 ? await readSide(target.node, guest.id) : target;
+  const { versions } = points.length > 0 ? await readSide(target.node, guest.id, true) : target;
   const sentPoints = source.versions
     .filter((one) => one.kind === "point" && (sent.includes(one.name) || isAmong(versions, one)))
     .map(({ name }) => name);
@@ -193,15 +198,12 @@ async function copyPoints(
     if (options.isOverdue?.()) return false;
     if (await hasSkippedDisk(from, point)) continue;
     try {
-      await assertCountLeft(
-        to.node,
-        to.store,
-        point.disks.map(({ volume }) => volume),
-        "sync",
-      );
+      const volumes = point.disks.map(({ volume }) => volume);
+      await assertCountLeft(to.node, to.store, volumes, "sync");
       const isNewest = point === from.versions.findLast(({ kind }) => kind === "point");
       const purpose = isNewest ? "new point" : "old point";
-      if (!(await sendVersion(from.node, to.node, point, { ...options, purpose, kind: "history" })))
+      const onlyGuest = knowsData(from.store, volumes) ? from.store.onlyGuest : undefined;
+      if (!(await sendVersion(from.node, to.node, point, { ...options, purpose, onlyGuest, kind: "history" })))
         return false;
     } catch (error) {
       const lacksPlace = error instanceof UserError && ["E_COPY_ROOM", "E_COPY_STORAGE"].includes(error.code);

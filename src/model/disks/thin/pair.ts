@@ -4,6 +4,7 @@ import type { ClusterConfig, PveNode } from "../../../pve/nodes.ts";
 import type { ReplicaId } from "../../../pve/replication/jobs.ts";
 import { isCloudInitName, isThin } from "../../../storage/volume-names.ts";
 import type { Cluster } from "../../cluster.ts";
+import { replicatedVolumes } from "../names.ts";
 import { replicaIn, unfinishedIn, versionsIn } from "./layout.ts";
 import { readStore, type Store, type StoredVersion } from "./store.ts";
 import type { GuestWithText } from "./take.ts";
@@ -26,17 +27,26 @@ export interface Side {
   readonly replica: StoredVersion | undefined;
 }
 
-export async function readPair(cluster: Cluster, id: ReplicaId): Promise<Pair> {
+/** With `isNarrow`, its stores have only the guest's own volumes. */
+export async function readPair(cluster: Cluster, id: ReplicaId, isNarrow = false): Promise<Pair> {
   const config = await cluster.config();
   const setup = await readSetup(config, id.guest);
   const text = (await readPveFile(cluster.here, configPath(setup, setup.home))) ?? "";
-  const side = async (name: string) => readSide(await cluster.node(name), id.guest);
+  const side = async (name: string) => readSide(await cluster.node(name), id.guest, isNarrow);
   const [source, target] = await Promise.all([side(setup.home), side(id.target)]);
   return { cluster, config, guest: { ...setupOf(setup, text, config.storages), text }, source, target };
 }
 
-export async function readSide(node: PveNode, guest: string): Promise<Side> {
-  return sideOf(node, await readStore(node), guest);
+/** The other guests' volumes matter only to a disk that has no replica yet, for its size, its pool and its template. */
+export async function readSyncPair(cluster: Cluster, id: ReplicaId): Promise<Pair> {
+  const pair = await readPair(cluster, id, true);
+  const there = pair.target.replica?.disks.map(({ volume }) => volume) ?? [];
+  const isRoutine = there.length > 0 && replicatedVolumes(pair.guest).every((name) => there.includes(name));
+  return isRoutine ? pair : readPair(cluster, id);
+}
+
+export async function readSide(node: PveNode, guest: string, isNarrow = false): Promise<Side> {
+  return sideOf(node, await readStore(node, isNarrow ? guest : undefined), guest);
 }
 
 export function sideOf(node: PveNode, store: Store, guest: string): Side {

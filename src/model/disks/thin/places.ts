@@ -34,7 +34,7 @@ import { otherPoolsFor } from "../../storages/other-pool.ts";
 import { clashError, recordAliases, writeAliases } from "../aliases.ts";
 import { allOf } from "./follow.ts";
 import { PARTIAL_PREFIX } from "./layout.ts";
-import { type Pair, readPair, type Side } from "./pair.ts";
+import { type Pair, readPair, readSyncPair, type Side } from "./pair.ts";
 import { dataBytes, freeIn } from "./room.ts";
 import { SNAPSHOT_PREFIX } from "./volumes.ts";
 
@@ -49,7 +49,7 @@ export async function readPlacedPair(cluster: Cluster, id: ReplicaId): Promise<P
     return readPlacedPair(cluster, id);
   }
   await recordAliases(config, guest, id.target);
-  const pair = await readPair(cluster, id);
+  const pair = await readSyncPair(cluster, id);
   const chosen = choosePools(pair.guest, pair.source, pair.target);
   if (chosen.size > 0) await recordAliases(pair.config, pair.guest, id.target, chosen);
   // A target that has forgotten the aliases in a power failure could not tell whose data it has received.

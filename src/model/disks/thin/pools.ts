@@ -32,6 +32,8 @@ import type { Scope } from "../volume.ts";
 
 export interface ThinNode {
   readonly name: string;
+  /** If it has only the volumes of this guest. Whatever depends on the others has to read the node again. */
+  readonly onlyGuest?: string | undefined;
   readonly storages: readonly Storage[];
   /** By "lvmthin:STORAGE". A storage that only other nodes have is listed with the pool that takes its replicas here. */
   readonly pools: ReadonlyMap<string, ThinPool>;
@@ -46,14 +48,15 @@ export interface ThinNode {
 }
 
 /** It starts no program on a node without an LVM-thin storage. Throws if /etc/pve or LVM cannot be read. */
-export async function readThin(node: Reader): Promise<ThinNode> {
+export async function readThin(node: Reader, onlyGuest?: string): Promise<ThinNode> {
   const sections = parseSections((await readPveFile(node, "/etc/pve/storage.cfg")) ?? "");
   const storages = await readAliases(node, sections);
   const name = isNodeName(node.name) || !storages.some(isThinStorage) ? node.name : await readNodeName(node);
-  const listing = thinStoragesOn(storages, name).length > 0 ? await listThin(node) : { pools: [], lvs: [] };
+  const listing =
+    thinStoragesOn(storages, name).length > 0 ? await listThin(node, onlyGuest) : { pools: [], lvs: [] };
   const disks = [...Map.groupBy(aliasesIn(storages), diskOfAlias)];
   const aliases = disks.map(([disk, own]) => followMove(node, name, disk, own, storages, listing));
-  return thinNodeOf(name, storages, listing, (await Promise.all(aliases)).flat());
+  return { ...thinNodeOf(name, storages, listing, (await Promise.all(aliases)).flat()), onlyGuest };
 }
 
 /** Throws E_TAKEOVER if the node lacks one of the scope's `pools`, whose volumes would seem to be gone. */

@@ -62,7 +62,9 @@ export async function planRoom(
   claim: RoomClaim,
   known?: ThinNode,
 ): Promise<RoomPlan[]> {
-  const thin = known ?? (await readThin(node));
+  // What gives way may belong to any guest.
+  const isEnough = known && (known.onlyGuest === undefined || hasRoom(known, needs, claim));
+  const thin = isEnough ? known : await readThin(node);
   const lvs = [...new Set(thin.volumes.values())];
   const plans: RoomPlan[] = [];
   for (const demand of demandsOf(thin, needs, claim)) {
@@ -167,6 +169,11 @@ export function freeIn({ pools }: Pick<ThinNode, "pools">, { id }: Section, purp
 export function poolFor(thin: ThinNode, volume: string): ThinPool | undefined {
   const { vg, pool } = thin.placeOf(volume);
   return findLv([...thin.pools.values()], { vg, name: pool });
+}
+
+/** Whether `dataBytes` can answer for these volumes without the rest of the node's. */
+export function knowsData({ onlyGuest, volumes }: ThinNode, names: readonly string[]): boolean {
+  return onlyGuest === undefined || names.every((name) => volumes.get(name)?.mappedBytes !== undefined);
 }
 
 /** LVM reports the data of active volumes only, so another one is estimated from what those leave unexplained. */

@@ -91,7 +91,7 @@ export async function syncOnce(cluster: Cluster, job: Job, given: SyncOptions = 
     if (!(await fetchPoints(pair, version, options))) return "stopped";
     if (!(await sendSync(pair, version, job.id, options))) return "stopped";
   }
-  const after = unchanged ? pair : await readPair(cluster, job);
+  const after = unchanged ? pair : await readPair(cluster, job, source.store.onlyGuest !== undefined);
   if (after.guest.home !== guest.home || after.target.replica?.id !== version.id) return "stopped";
   if (!unchanged && (await whyRefused(after))) return "stopped";
   // A comparison may have ended during the transfer.

@@ -57,6 +57,8 @@ export interface SendOptions {
   readonly purpose?: Purpose;
   /** The same, for a purpose that depends on how much has changed. */
   purposeFor?(changedBytes: number): Promise<Purpose>;
+  /** Only this guest's volumes are listed, which is enough if the target has a version of each disk. */
+  readonly onlyGuest?: string | undefined;
   /** This is told what the copies will take, before any room is made for them. */
   onMeasured?(needs: readonly SpaceNeed[]): void;
 }
@@ -68,7 +70,8 @@ export async function sendVersion(
   version: StoredVersion,
   options: SendOptions = {},
 ): Promise<boolean> {
-  const [here, there] = await Promise.all([readStore(from), readStore(to)]);
+  const { onlyGuest } = options;
+  const [here, there] = await Promise.all([readStore(from, onlyGuest), readStore(to, onlyGuest)]);
   const arrived = disksIn(there).flatMap(({ guid, isPartial }) => (isPartial ? [] : guid));
   const copies = version.disks
     .filter(({ guid }) => !arrived.includes(guid))
@@ -258,6 +261,7 @@ async function transfer(
       source,
       pool: { vg, name: pool },
       name,
+      onlyGuest: there.onlyGuest,
       limitPercent,
       signal,
       through,

@@ -15,8 +15,8 @@ export type StoredLv = Lv & { readonly lvName?: string };
 export type StoredVersion = ThinVersion<StoredLv>;
 export type StoredDisk = VersionDisk<StoredLv>;
 
-export async function readStore(node: Reader): Promise<Store> {
-  return storeOf(await readThin(node));
+export async function readStore(node: Reader, onlyGuest?: string): Promise<Store> {
+  return storeOf(await readThin(node, onlyGuest));
 }
 
 export function storeOf(thin: ThinNode): Store {
@@ -47,20 +47,19 @@ export async function writeVersionConfig(node: Host, version: VersionLabel, text
 
 /** Deletes complete or unfinished versions. Each is invisible as soon as its first disk is gone. */
 export function deleteVersion(node: Host, ...versions: readonly StoredVersion[]): Promise<void> {
-  return deleteLvs(
-    node,
-    versions.flatMap(({ disks }) => disks.map(({ lv }) => lvOf(lv))),
-  );
+  return deleteLvs(node, lvsOf(versions));
+}
+
+function lvsOf(versions: readonly StoredVersion[]): Lv[] {
+  return versions.flatMap(({ disks }) => disks.map(({ lv }) => lvOf(lv)));
 }
 
 /** Deletes the disks of versions, and the configurations that no other version has. */
-export async function deleteLvs(node: Host, lvs: readonly Lv[]): Promise<void> {
+export async function deleteLvs(node: Host, lvs: readonly Lv[], staying?: VersionLabel): Promise<void> {
   if (lvs.length === 0) return;
   await removeUnlessGone(node, lvs);
-  await deleteUnusedConfigs(
-    node,
-    lvs.flatMap((lv) => fieldsOf(lv).config ?? []),
-  );
+  const hashes = lvs.flatMap((lv) => fieldsOf(lv).config ?? []).filter((one) => one !== staying?.config);
+  if (hashes.length > 0) await deleteUnusedConfigs(node, hashes);
 }
 
 /** The service deletes the snapshots of a removed job too, and may be faster than the command that has removed it. */
@@ -82,9 +81,16 @@ async function deleteUnusedConfigs(node: Host, hashes: readonly string[]): Promi
     await node.change({ what: `remove ${path}`, undo: "nothing" }, (writer) => writer.remove(path));
 }
 
-/** Like `deleteVersion`, but leaves those that are held or being read for a later run. Returns whether any were deleted. */
-export async function pruneVersions(node: Host, versions: readonly StoredVersion[]): Promise<boolean> {
+/**
+ * Like `deleteVersion`, but leaves those that are held or being read for a later run. `staying` is a version that the node
+ * keeps, which spares a search for other users of its configuration. Returns whether any were deleted.
+ */
+export async function pruneVersions(
+  node: Host,
+  versions: readonly StoredVersion[],
+  staying?: VersionLabel,
+): Promise<boolean> {
   const unused = versions.filter(({ isHeld, disks }) => !isHeld && !disks.some(({ lv }) => lv.isOpen));
-  await deleteVersion(node, ...unused);
+  await deleteLvs(node, lvsOf(unused), staying);
   return unused.length > 0;
 }

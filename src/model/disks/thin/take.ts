@@ -53,7 +53,7 @@ export function takeVersion(
   return routinely(`a version of guest ${guest.id} counts only once it is complete`, async () => {
     const home = await cluster.node(guest.home);
     if (await whyBusy(home, guest)) return "busy";
-    const store = await readStore(home);
+    const store = await readStore(home, guest.id);
     const target = "target" in purpose ? purpose.target.name : undefined;
     // A point, or a sync for another target, may be being taken at this moment.
     await pruneVersions(
@@ -85,7 +85,7 @@ export function takeVersion(
       } as const;
     });
     const find = async (among: typeof versionsIn) =>
-      among((await readStore(home)).lvs, guest.id).filter(({ id }) => id === label.id);
+      among((await readStore(home, guest.id)).lvs, guest.id).filter(({ id }) => id === label.id);
     try {
       const outcome = await whileQuiesced(home, guest, volumes, snapshotCommand(snapshots));
       if (outcome !== "done") {
@@ -164,7 +164,7 @@ async function readReplicas(cluster: Cluster, guest: string) {
   for (const job of await cluster.replication.jobs(guest)) {
     if (!(await cluster.isOnline(job.target))) continue;
     const target = await cluster.node(job.target);
-    replicas.push({ target, known: versionsIn((await readStore(target)).lvs, guest) });
+    replicas.push({ target, known: versionsIn((await readStore(target, guest)).lvs, guest) });
   }
   return replicas;
 }

@@ -28,7 +28,8 @@ const LOCK = "run/lock/qemu-server/lock-100.conf";
 const FILES = {
   ...{ log: "", vm: "running", agent: "thawed", ct: "RUNNING", config: "name: a\n", [LOCK]: "" },
   mounts: "ext4:0 xfs:1",
-  "PVE/QemuServer.pm": MODULE,
+  "PVE/QemuServer.pm": "1;",
+  "PVE/QemuServer/Monitor.pm": MODULE,
   "run/tailmox/other": "",
   "var/log/pve/tasks/active": "",
   "run/qemu-server/100.pid": "7\n",
@@ -60,6 +61,7 @@ function quiesce(args: string, script = "", options: object = {}, wrapper: strin
     sha1: Bun.SHA1.hash(FILES.config, "hex"),
     disks: 2,
     attached: 2,
+    agent: true,
     seconds: 30,
     command,
   };
@@ -116,6 +118,11 @@ test.each([
   put({ "proc/8/cgroup": `0::${cgroup}\n`, "proc/8/fd/0": "" });
   symlinkSync(file, join(root, "proc/8/fd/3"));
   expect(quiesce("run pct", "", { fuse: true })).toBe(expected);
+});
+
+test("a VM without an agent needs only the monitor's module", () => {
+  put({ "PVE/QemuServer.pm": "die;" });
+  expect(quiesce("run qm", "", { agent: false })).toBe("paused snapshot running done");
 });
 
 test("a freeze of ours is undone when the agent answers again, however many runs later", () => {

@@ -1,5 +1,6 @@
 import { expect, test } from "bun:test";
 import { driver } from "../../../../../src/model/disks/disks.ts";
+import { parseQueue } from "../../../../../src/model/records/initial-syncs.ts";
 import { findLv, listThin } from "../../../../../src/storage/thin/list.ts";
 import { removeLvs, renameLv, snapshotLvs } from "../../../../../src/storage/thin/lvm.ts";
 import { storedName } from "../../../../../src/storage/thin/names.ts";
@@ -15,11 +16,11 @@ const LONG = `kept-100-${"x".repeat(130)}`;
 
 const assertSafe = (sim: Simulator) =>
   sim.run("pve1", async (cluster) => {
-    const replica = await driver.readReplica(cluster, await cluster.config(), {
-      guest: "100",
-      target: "pve2",
-    });
-    await replica.assertSafe({ isAutomatic: false });
+    const id = { guest: "100", target: "pve2" };
+    const [sync] =
+      parseQueue(JSON.stringify({ copies: [{ ...id, askedMs: 0, stage: "waiting" }] }))?.copies ?? [];
+    if (!sync) throw new Error("the queue is not understood");
+    await (await driver.readReplica(cluster, await cluster.config(), id)).assertSafe(sync);
   });
 
 test("a snapshot with the longest name is saved after a failover, and replication continues", () =>
