@@ -4,7 +4,7 @@ import type { Reader } from "../../host/host.ts";
 import { lvPath, type ThinPool } from "./list.ts";
 import { READ_COUNT, thinFailure } from "./programs.ts";
 
-export const LAST_COUNT = 2 ** 24 - 1;
+const LAST_COUNT = 2 ** 24 - 1;
 
 /** The rest is for the owner's own snapshots, and for the commands that move the guests off the pool. */
 export const COUNT_LIMITS = { advice: 12e6, danger: 15e6, sync: 16e6, command: 16.5e6 } as const;

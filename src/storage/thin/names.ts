@@ -4,6 +4,8 @@
  * knows that, because the listing gives the whole name back.
  */
 
+import { MOUNTED_PREFIX, RESTORING_PREFIX, SAVED_PREFIX } from "../volume-names.ts";
+
 /** A logical volume or a thin pool. */
 export interface LvName {
   readonly vg: string;
@@ -15,7 +17,7 @@ export interface LvName {
 const LONGEST_DEVICE = 127;
 /** LVM itself counts each hyphen once, and keeps some characters in reserve. */
 const LONGEST_PATH = 124;
-const OWN_NAME = /^(?:tmx|(?:snap_)?kept-|restoring-|mounted-)/;
+const OWN_NAME = new RegExp(`^(?:tmx|(?:snap_)?${SAVED_PREFIX}|${RESTORING_PREFIX}|${MOUNTED_PREFIX})`);
 const NAME_TAG = "tmx.name=";
 
 /** With a longer group, a shortened name would lose its prefix or its VMID. Each hyphen counts twice. */

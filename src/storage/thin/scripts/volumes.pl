@@ -121,7 +121,8 @@ sub print_differing {
 
 sub print_unshared {
     my @pair = @_ > 1 ? describe_volumes(@_) : ();
-    print @pair && is_pool_active(@pair) ? unopened_changes(@pair) : bytes_in(changed_ranges(0, open_volumes(O_RDONLY, @_))), "\n";
+    my $is_of_one_disk = @pair && $pair[0]{origin} ne '' && $pair[0]{origin} eq $pair[1]{origin} && is_pool_active(@pair);
+    print $is_of_one_disk ? unopened_changes(@pair) : bytes_in(changed_ranges(0, open_volumes(O_RDONLY, @_))), "\n";
 }
 
 sub bytes_in {
@@ -175,11 +176,12 @@ sub unopened_changes {
 }
 
 sub describe_volumes {
-    my @fields = qw(lv_full_name pool_lv thin_id lv_kernel_minor lv_size lv_uuid lv_attr lv_tags);
+    my @fields = qw(lv_full_name pool_lv thin_id lv_kernel_minor lv_size lv_uuid origin lv_attr lv_tags);
     my $report = output_of(qw(lvs --noheadings --separator | --units b --nosuffix -o), join(',', @fields), @_);
     return map {
         my %volume = (name => $_);
-        (my $pool, @volume{qw(id minor size uuid attr tags)}) = $report =~ /^ *\Q$_\E\|([^|]+)\|(\d+)\|(-?\d+)\|(\d+)\|([^|]+)\|([^|]+)\|(\S*)/m
+        (my $pool, @volume{qw(id minor size uuid origin attr tags)}) =
+            $report =~ /^ *\Q$_\E\|([^|]+)\|(\d+)\|(-?\d+)\|(\d+)\|([^|]+)\|([^|]*)\|([^|]+)\|(\S*)/m
             or die "$_ is not a thin volume\n";
         +{ %volume, pool => s{/.*}{/$pool}r };
     } @_;

@@ -26,7 +26,7 @@ test.each(["dm-2", "dm-9"])("a volume is read although its link leads to %s", as
 
 test("a device whose number goes to another volume while it is being opened is not used", async () => {
   using pool = linkedTo("dm-2");
-  pool.mock("lvs", 'echo >>calls; echo "  pve/one|data|1|$(($(wc -l <calls) % 2 + 1))|65536|a|Vri-aotz-k|"');
+  pool.mock("lvs", 'echo >>calls; echo "  pve/one|data|1|$(($(wc -l <calls) % 2 + 1))|65536|a||Vri-aotz-k|"');
   pool.write("calls", "\n");
   expect(await pool.run("digest", "pve/one")).toMatchObject({ exitCode: 1, stdout: "" });
 });
@@ -66,6 +66,7 @@ test("changes are found without activating a volume", async () => {
   using pool = new FilePool();
   for (const name of ["base", "same"]) pool.add(name, Buffer.alloc(2 * CHUNK, 1));
   pool.add("changed", Buffer.concat([Buffer.alloc(CHUNK, 1), Buffer.alloc(CHUNK, 2)]));
+  pool.mock("lvs", "sed 's/||/|disk|/' lv/*");
   renameSync(`${pool.dir}/dev/pve`, `${pool.dir}/dev/gone`);
   const ask = async (verb: string, name: string) => (await pool.run(verb, `pve/${name}`, "pve/base")).stdout;
   const answers = [

@@ -91,7 +91,7 @@ export class FilePool {
     const { tags = `id=${name}`, size = data.length, transaction = 7, chunks, external = "" } = options;
     const id = this.roots.length + 1;
     this.write(`dev/pve/${name}`, data.subarray(0, size));
-    this.write(`lv/${name}`, `  pve/${name}|data|${id}|${id}|${size}|uuid-${name}|Vri-aotz-k|${tags}\n`);
+    this.write(`lv/${name}`, `  pve/${name}|data|${id}|${id}|${size}|uuid-${name}||Vri-aotz-k|${tags}\n`);
     this.write(`table/pve-${name.replaceAll("-", "--")}`, `0 ${size / 512} thin 1:3 ${id} ${external}\n`);
     const mappings = (chunks ?? this.chunksOf(data)).flatMap((one, at): Entry[] =>
       one ? [[at, one * 2 ** 24]] : [],
