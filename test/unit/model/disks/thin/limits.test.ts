@@ -1,6 +1,4 @@
 import { expect, test } from "bun:test";
-import { driver } from "../../../../../src/model/disks/disks.ts";
-import { parseQueue } from "../../../../../src/model/records/initial-syncs.ts";
 import { findLv, listThin } from "../../../../../src/storage/thin/list.ts";
 import { removeLvs, renameLv, snapshotLvs } from "../../../../../src/storage/thin/lvm.ts";
 import { storedName } from "../../../../../src/storage/thin/names.ts";
@@ -8,20 +6,14 @@ import { killAtEachChange, type Simulator, simulate } from "../../../../sim/simu
 import { addThinStorage, createLv, lvOn, lvsOn } from "../../../../sim/thin-pools.ts";
 import { errorOf, failover, records } from "../../../guests/failover/on-simulator.ts";
 import { bootAndSave, THIN as PAIR } from "../../../guests/failover/on-thin.ts";
+import { replicate, untilSynced } from "../../../guests/replication/simulated.ts";
 import { add, expectCurrent, it, namesOn, owner, THIN, transfers } from "./syncing.ts";
 
 /** The longest name that Proxmox allows, with the characters that take most room in a device's name. */
 const SNAPSHOT = `a${"-".repeat(38)}z`;
 const LONG = `kept-100-${"x".repeat(130)}`;
 
-const assertSafe = (sim: Simulator) =>
-  sim.run("pve1", async (cluster) => {
-    const id = { guest: "100", target: "pve2" };
-    const [sync] =
-      parseQueue(JSON.stringify({ copies: [{ ...id, askedMs: 0, stage: "waiting" }] }))?.copies ?? [];
-    if (!sync) throw new Error("the queue is not understood");
-    await (await driver.readReplica(cluster, await cluster.config(), id)).assertSafe(sync);
-  });
+const switchOn = (sim: Simulator) => sim.run("pve1", replicate());
 
 test("a snapshot with the longest name is saved after a failover, and replication continues", () =>
   simulate(PAIR, async (sim) => {
@@ -87,8 +79,8 @@ test("Proxmox's own names are never shortened", () => {
 });
 
 it("a container with 128 volumes is replicated", async (sim) => {
-  await add(sim, { kind: "ct", disks: Array(128).fill("local-lvm") });
-  await assertSafe(sim);
+  await add(sim, { kind: "ct", disks: Array(128).fill("local-lvm"), replicas: [] });
+  await switchOn(sim).then(() => untilSynced(sim));
   sim.write("100");
   await sim.runJob("100-thin0");
   expect([namesOn(sim, "pve2").length, records(sim)]).toEqual([128, []]);
@@ -96,15 +88,15 @@ it("a container with 128 volumes is replicated", async (sim) => {
 
 it("one with more is refused beforehand", async (sim) => {
   await add(sim, { kind: "ct", disks: Array(129).fill("local-lvm"), replicas: [] });
-  expect(await errorOf(assertSafe(sim))).toMatchObject({ message: expect.stringContaining("only 128") });
+  expect(await errorOf(switchOn(sim))).toMatchObject({ message: expect.stringContaining("only 128") });
 });
 
 test.each([80, 81])("a volume group may have a name of 80 characters, and this one has %i", (length) =>
   simulate(THIN, async (sim) => {
     addThinStorage(sim, { id: "long", group: "g".repeat(length) });
-    await add(sim, { disks: ["long"], replicas: length > 80 ? [] : ["pve2"] });
-    if (length > 80) expect(await errorOf(assertSafe(sim))).toMatchObject({ code: "E_COPY_STORAGE" });
-    else await assertSafe(sim).then(() => sim.runJob("100-thin0"));
+    await add(sim, { disks: ["long"], replicas: [] });
+    if (length > 80) expect(await errorOf(switchOn(sim))).toMatchObject({ code: "E_COPY_STORAGE" });
+    else await switchOn(sim).then(() => untilSynced(sim));
     expect(namesOn(sim, "pve2")).toHaveLength(length > 80 ? 0 : 1);
   }),
 );
