@@ -17,6 +17,7 @@ const BENCHES: Readonly<Record<string, () => Promise<() => Promise<unknown>>>> =
   bandwidth: async () => (await import("./bandwidth.ts")).benchBandwidth,
   copy: async () => (await import("./copy.ts")).benchCopy,
   thin: async () => (await import("./thin.ts")).benchThin,
+  "thin-cpu": async () => (await import("./thin-cpu.ts")).benchThinCpu,
   "thin-speed": async () => (await import("./thin-speed.ts")).benchThinSpeed,
   failover: async () => (await import("./failover.ts")).benchFailover,
   restore: async () => (await import("./restore.ts")).benchRestore,

@@ -1,13 +1,10 @@
 import { expect, test } from "bun:test";
-import { replicatedVolumes } from "../../../../../src/model/disks/names.ts";
-import { readPair } from "../../../../../src/model/disks/thin/pair.ts";
 import { syncOnce } from "../../../../../src/model/disks/thin/run.ts";
-import { takeVersion } from "../../../../../src/model/disks/thin/take.ts";
 import type { Simulator } from "../../../../sim/simulator.ts";
-import { thinPoolOn } from "../../../../sim/thin-pools.ts";
+import { addThinStorage, thinPoolOn } from "../../../../sim/thin-pools.ts";
 import { errorOf, failing } from "../../../guests/failover/on-simulator.ts";
 import { findings, hasReached, MINUTE, withReplica } from "./service/simulated.ts";
-import { expectCurrent, owner, sync, versionsOn } from "./syncing.ts";
+import { expectCurrent, owner, pointsOn, sync, takePoint, versionsOn } from "./syncing.ts";
 
 const OFTEN = { schedule: "*/15" };
 const counts = (sim: Simulator) => sim.nodes.map((node) => thinPoolOn(node).snapshotCount);
@@ -83,12 +80,18 @@ test.each(["pve1", "pve2"])("the owner is warned twice before the counter of %s 
 test("restore points end too, and a counter that cannot be read allows nothing", () =>
   withReplica(OFTEN, async (sim) => {
     thinPoolOn(sim.node("pve1")).snapshotCount = 16e6;
-    const point = sim.run("pve1", async (cluster) => {
-      const { guest } = await readPair(cluster, { guest: "100", target: "pve2" });
-      return takeVersion(cluster, guest, replicatedVolumes(guest), { point: "auto-20260105-0100" });
-    });
-    expect(await errorOf(point)).toMatchObject({ code: "E_COPY_STORAGE" });
+    expect(await errorOf(takePoint(sim, "0100"))).toMatchObject({ code: "E_COPY_STORAGE" });
     thinPoolOn(sim.node("pve1")).snapshotCount = 9e6;
     failing(sim, /counters\.pl/);
     expect(await errorOf(sim.run("pve1", sync()))).toMatchObject({ code: "E_COPY_FAILED" });
+  }));
+
+test("a worn target gets no points of an unchanged guest, and a worn pool without its disks stops nothing", () =>
+  withReplica({ running: false }, async (sim) => {
+    addThinStorage(sim, { id: "other", group: "other" });
+    for (const node of sim.nodes) thinPoolOn(node, "other/data").snapshotCount = 16e6;
+    await takePoint(sim, "0100");
+    thinPoolOn(sim.node("pve2")).snapshotCount = 16e6;
+    await sim.runJob("100-thin0");
+    expect([pointsOn(sim, "pve1"), pointsOn(sim, "pve2")]).toEqual([["0100"], []]);
   }));

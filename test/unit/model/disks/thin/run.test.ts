@@ -1,10 +1,7 @@
 import { expect, test } from "bun:test";
 import { driver } from "../../../../../src/model/disks/disks.ts";
-import { replicatedVolumes } from "../../../../../src/model/disks/names.ts";
 import { DAMAGED_TAG } from "../../../../../src/model/disks/thin/layout.ts";
-import { readPair } from "../../../../../src/model/disks/thin/pair.ts";
 import { syncOnce } from "../../../../../src/model/disks/thin/run.ts";
-import { takeVersion } from "../../../../../src/model/disks/thin/take.ts";
 import { readSetup } from "../../../../../src/pve/guests/guest.ts";
 import { failEachCommand } from "../../../../sim/fail-each.ts";
 import { addBackupStorage, backUp } from "../../../../sim/programs/backups.ts";
@@ -21,9 +18,11 @@ import {
   liveData,
   namesOn,
   owner,
+  pointsOn,
   replicaData,
   sync,
   THIN,
+  takePoint,
   transfers,
   versionsOn,
 } from "./syncing.ts";
@@ -31,15 +30,6 @@ import {
 const JOB = "100-thin0";
 const keptOn = (sim: Simulator, node: string) =>
   namesOn(sim, node, /^kept-/).map((path) => lvOn(sim.node(node), path).data);
-const pointsOn = (sim: Simulator, node: string) =>
-  versionsOn(sim, node).flatMap(({ kind, name }) => (kind === "point" ? name.slice(-4) : []));
-
-function takePoint(sim: Simulator, time: string) {
-  return sim.run("pve1", async (cluster) => {
-    const { guest } = await readPair(cluster, { guest: "100", target: "pve2" });
-    return takeVersion(cluster, guest, replicatedVolumes(guest), { point: `auto-20260105-${time}` });
-  });
-}
 
 test.each(["nothing", "pve1", "pve2"])(
   "a sync that is killed at any change, while %s loses power, leaves a whole replica",

@@ -1,13 +1,16 @@
 import { expect, test } from "bun:test";
 import { basename } from "node:path/posix";
 import type { Cluster } from "../../../../../src/model/cluster.ts";
+import { replicatedVolumes } from "../../../../../src/model/disks/names.ts";
 import { versionsIn } from "../../../../../src/model/disks/thin/layout.ts";
+import { readPair } from "../../../../../src/model/disks/thin/pair.ts";
 import { syncOnce } from "../../../../../src/model/disks/thin/run.ts";
+import { takeVersion } from "../../../../../src/model/disks/thin/take.ts";
 import { volumesOf } from "../../../../../src/pve/guests/config.ts";
 import { parsedOn } from "../../../../sim/programs/guest-tasks.ts";
 import { type GuestSpec, type Simulator, simulate } from "../../../../sim/simulator.ts";
 import { openVolume } from "../../../../sim/storages.ts";
-import { lvOn, lvsOn } from "../../../../sim/thin-pools.ts";
+import { lvOn, lvsOn, removeLv } from "../../../../sim/thin-pools.ts";
 
 /* Unless a test says otherwise, guest 100 has two disks on pve1, and a replica on pve2. */
 
@@ -59,4 +62,32 @@ export function expectCurrent(sim: Simulator, home = "pve1", target = "pve2"): v
 /** What each transfer has built on since the last call: "tmx" for a base, "unknown" for checksums, or "empty". */
 export function transfers(sim: Simulator): string[] {
   return sim.log.splice(0).flatMap((line) => /volumes\.pl send \S+ \S+ \d+ ([a-z]+)/.exec(line)?.[1] ?? []);
+}
+
+export const pointsOn = (sim: Simulator, node: string) =>
+  versionsOn(sim, node).flatMap(({ kind, name }) => (kind === "point" ? name.slice(-4) : []));
+
+export function takePoint(sim: Simulator, time: string) {
+  return sim.run("pve1", async (cluster) => {
+    const { guest } = await readPair(cluster, { guest: "100", target: "pve2" });
+    return takeVersion(cluster, guest, replicatedVolumes(guest), { point: `auto-20260105-${time}` });
+  });
+}
+
+/** Gives the matching volumes a tag. One with a value replaces the tag with that key. */
+export function tag(sim: Simulator, node: string, pattern: RegExp, text: string): void {
+  for (const path of namesOn(sim, node, pattern)) {
+    const { lv } = lvOn(sim.node(node), path);
+    lv.tags = [...lv.tags.filter((one) => one.split("=")[0] !== text.split("=")[0]), text];
+  }
+}
+
+/** Keeps the matching volumes open. */
+export function open(sim: Simulator, node: string, pattern: RegExp): void {
+  for (const path of namesOn(sim, node, pattern))
+    lvOn(sim.node(node), path).lv.users.add(sim.node(node).system);
+}
+
+export function drop(sim: Simulator, node: string, pattern: RegExp): void {
+  for (const path of namesOn(sim, node, pattern)) removeLv(sim.node(node), path);
 }

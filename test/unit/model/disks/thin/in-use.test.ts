@@ -1,0 +1,175 @@
+/* LVM renames a volume that is in use, and deletes others before it fails at one. So each of these refuses first. */
+
+import { expect, test } from "bun:test";
+import type { Cluster } from "../../../../../src/model/cluster.ts";
+import { deleteVolumes, renameVolume } from "../../../../../src/model/disks/thin/clones.ts";
+import { discardPresent } from "../../../../../src/model/disks/thin/discard.ts";
+import { exchangeVolumes } from "../../../../../src/model/disks/thin/exchange.ts";
+import { gatherVolumes } from "../../../../../src/model/disks/thin/gather.ts";
+import { demote, isCurrent } from "../../../../../src/model/disks/thin/handover.ts";
+import { readThin } from "../../../../../src/model/disks/thin/pools.ts";
+import { promote } from "../../../../../src/model/disks/thin/promote.ts";
+import { keepVolume } from "../../../../../src/model/disks/thin/saved.ts";
+import type { DataSwitch } from "../../../../../src/model/records/switches.ts";
+import { readSetup } from "../../../../../src/pve/guests/guest.ts";
+import { type Simulator, simulate } from "../../../../sim/simulator.ts";
+import { createLv, lvOn, lvsOn } from "../../../../sim/thin-pools.ts";
+import { errorOf, failing } from "../../../guests/failover/on-simulator.ts";
+import { add, drop, it, namesOn, open, pointsOn, THIN, takePoint, versionsOn } from "./syncing.ts";
+
+const POOL = "lvmthin:local-lvm";
+const KEPT = "kept-100-20260101-000000-vm-100-disk-";
+const setup = async (cluster: Cluster) => readSetup(await cluster.config(), "100");
+
+/** It gives both disks the saved data, or clones of the version with this ID. */
+function switchTo(id?: string, sinceMs = 0): DataSwitch {
+  const disks = [0, 1].map((disk) => ({
+    volume: `${POOL}/vm-100-disk-${disk}`,
+    saved: `${POOL}/${id ? "restoring-100-20260102-000000-vm-100-disk-" : KEPT}${disk}`,
+    ...{ origin: "any", isThick: false, from: id && `${id}-${disk}` },
+  }));
+  const takenMs = Date.UTC(2026, 0, 2);
+  return {
+    kind: "undo",
+    guest: "100",
+    node: "pve1",
+    stage: "switching",
+    source: undefined,
+    writtenOn: "pve1",
+    sinceMs,
+    takenMs,
+    disks,
+  };
+}
+
+type Work = (cluster: Cluster) => Promise<unknown>;
+const exchange =
+  (change: DataSwitch): Work =>
+  async (cluster) =>
+    exchangeVolumes(cluster, change, await setup(cluster));
+const promoteOn =
+  (name: string): Work =>
+  async (cluster) =>
+    promote(cluster, await cluster.node(name), await setup(cluster));
+const demoteTarget: Work = async (cluster) =>
+  demote(cluster, await cluster.node("pve2"), await setup(cluster), undefined);
+
+/** The work must throw, and leave all volumes as they are. */
+async function expectRefused(sim: Simulator, work: Work): Promise<void> {
+  const all = () => sim.nodes.map(lvsOn);
+  const before = all();
+  expect(await errorOf(sim.run("pve1", work))).toMatchObject({ code: expect.stringMatching(/^E_/) });
+  expect(all()).toEqual(before);
+}
+
+async function addWithSaved(sim: Simulator): Promise<void> {
+  await add(sim, { running: false });
+  for (const disk of [0, 1]) createLv(sim.node("pve1"), `pve/${KEPT}${disk}`);
+}
+
+test.each<[string, RegExp, Work]>([
+  [
+    "deleting saved data",
+    /^kept.*1$/,
+    (cluster) =>
+      deleteVolumes(
+        cluster,
+        switchTo().disks.map(({ saved }) => ({ node: "pve1", volume: saved })),
+      ),
+  ],
+  [
+    "gathering saved data",
+    /^kept.*1$/,
+    (cluster) => gatherVolumes(cluster, switchTo(), undefined, () => undefined),
+  ],
+  ["exchanging disks", /^vm-100-disk-1/, exchange(switchTo())],
+  [
+    "saving a disk",
+    /^vm-100-disk-1/,
+    async ({ here }) => keepVolume(here, await readThin(here), `${POOL}/vm-100-disk-1`, `${POOL}/${KEPT}7`),
+  ],
+  ["discarding the present disks", /^vm-100-disk-1/, (cluster) => discardPresent(cluster, switchTo())],
+])("%s is refused while %p is open", (_, pattern, work) =>
+  simulate(THIN, async (sim) => {
+    await addWithSaved(sim);
+    open(sim, "pve1", pattern);
+    await expectRefused(sim, work);
+  }),
+);
+
+it("nothing is discarded or exchanged for a version that no node has", async (sim) => {
+  await add(sim, { running: false });
+  await expectRefused(sim, (cluster) => discardPresent(cluster, switchTo("abc")));
+  await expectRefused(sim, exchange(switchTo("abc")));
+});
+
+it("a disk that has appeared since the plan is not exchanged", async (sim) => {
+  await addWithSaved(sim);
+  const change = switchTo();
+  await expectRefused(
+    sim,
+    exchange({ ...change, disks: change.disks.map((one) => ({ ...one, origin: undefined })) }),
+  );
+});
+
+it("a rename leaves a volume that already has the new name", async (sim) => {
+  await addWithSaved(sim);
+  await sim.run("pve1", ({ here }) => renameVolume(here, `${POOL}/${KEPT}0`, `${POOL}/vm-100-disk-0`));
+  expect(namesOn(sim, "pve1", /^kept/)).toHaveLength(2);
+});
+
+it("discarding deletes the later versions before the disks, and neither the wanted nor an earlier one", async (sim) => {
+  await add(sim, { running: false });
+  for (const time of ["0100", "0200", "0300"]) await takePoint(sim, time).then(() => sim.wait(1_000));
+  const [, earlier, wanted] = versionsOn(sim, "pve1");
+  const discard: Work = (cluster) => discardPresent(cluster, switchTo(wanted?.id, earlier?.timeMs));
+  const repair = failing(sim, /lvremove -f pve\/tmx/);
+  await expectRefused(sim, discard);
+  repair();
+  await sim.run("pve1", discard);
+  expect([pointsOn(sim, "pve1"), namesOn(sim, "pve1", /^vm-|^restoring/)]).toEqual([["0100", "0200"], []]);
+});
+
+it("a promotion sets no disk aside while another is open", async (sim) => {
+  await add(sim, { running: false });
+  for (const disk of [0, 1]) createLv(sim.node("pve2"), `pve/vm-100-disk-${disk}`);
+  open(sim, "pve2", /^vm-100-disk-1/);
+  await expectRefused(sim, promoteOn("pve2"));
+});
+
+it("a promotion is not reversed while a disk is open, or on the guest's own node", async (sim) => {
+  await add(sim, { running: false });
+  await sim.run("pve1", promoteOn("pve2"));
+  open(sim, "pve2", /^vm-100-disk-1/);
+  await expectRefused(sim, demoteTarget);
+  await expectRefused(sim, async (cluster) => demote(cluster, cluster.here, await setup(cluster), undefined));
+});
+
+test.each<[string, boolean, (sim: Simulator) => unknown]>([
+  ["nothing has happened", true, () => undefined],
+  [
+    "the source has written",
+    false,
+    (sim) => Object.assign(lvOn(sim.node("pve1"), "pve/vm-100-disk-1"), { data: ["new"] }),
+  ],
+  ["the source has lost a disk", false, (sim) => drop(sim, "pve1", /^vm-100-disk-1/)],
+  ["the source has lost its snapshot", false, (sim) => drop(sim, "pve1", /^tmx/)],
+  ["the target lacks a disk", false, (sim) => drop(sim, "pve2", /^vm-100-disk-1/)],
+  [
+    "the target has another volume of that name",
+    false,
+    (sim) => {
+      drop(sim, "pve2", /^vm-100-disk-1/);
+      createLv(sim.node("pve2"), "pve/vm-100-disk-1");
+    },
+  ],
+])("if %s, that the promoted disks are current is %p", (_, expected, change) =>
+  simulate(THIN, async (sim) => {
+    await add(sim, { running: false });
+    await sim.run("pve1", promoteOn("pve2"));
+    change(sim);
+    const ask = async (cluster: Cluster) =>
+      isCurrent(await cluster.config(), await setup(cluster), cluster.here, await cluster.node("pve2"));
+    expect(await sim.run("pve1", ask)).toBe(expected);
+  }),
+);
