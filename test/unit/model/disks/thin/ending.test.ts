@@ -1,0 +1,169 @@
+/* What must stay when a job, an initial sync or a guest ends. */
+
+import { expect, test } from "bun:test";
+import type { Cluster } from "../../../../../src/model/cluster.ts";
+import type { Discarded } from "../../../../../src/model/disks/replicas.ts";
+import { HOLD_TAG } from "../../../../../src/model/disks/thin/layout.ts";
+import { discardSync, planRemoval, renumber } from "../../../../../src/model/disks/thin/remove.ts";
+import { advanceSync } from "../../../../../src/model/disks/thin/replicas.ts";
+import { fateOf } from "../../../../../src/model/disks/thin/service/follow.ts";
+import { assertNoThinJobs } from "../../../../../src/model/disks/thin/service/removal.ts";
+import type { InitialSync } from "../../../../../src/model/records/initial-syncs.ts";
+import { GUEST_COPIES } from "../../../../../src/model/records/protection.ts";
+import { editConfig } from "../../../../sim/programs/guest-tasks.ts";
+import { type Simulator, simulate } from "../../../../sim/simulator.ts";
+import { createLv, fillThinPool, renameLv, snapshotLv, thinPoolOn } from "../../../../sim/thin-pools.ts";
+import { errorOf, failing } from "../../../guests/failover/on-simulator.ts";
+import { replicate } from "../../../guests/replication/simulated.ts";
+import { add, drop, it, namesOn, sync, THIN, tag, takePoint, versionsOn } from "./syncing.ts";
+
+type Change = [what: string, change: (sim: Simulator) => unknown];
+const ID = { guest: "100", target: "pve2" };
+const DISK = "lvmthin:local-lvm/vm-100-disk-";
+const counts = (sim: Simulator) => sim.nodes.map(({ name }) => namesOn(sim, name).length);
+
+const queued = (fields: Partial<InitialSync> = {}): InitialSync => ({
+  ...{ ...ID, askedMs: 0, stage: "sending", datasets: [], sent: ["a"], totalBytes: 0, leftBytes: 0, mbit: 1 },
+  ...fields,
+});
+
+async function removal(cluster: Cluster): Promise<unknown> {
+  const request = {
+    ...ID,
+    source: cluster.here,
+    queued: undefined,
+    job: undefined,
+    keep: false,
+    datasets: [],
+  };
+  return (await planRemoval(cluster, request, await cluster.node("pve2"))).apply();
+}
+
+function replaceDisks(sim: Simulator): void {
+  drop(sim, "pve1", /^vm-/);
+  for (const disk of [0, 1]) createLv(sim.node("pve1"), `pve/vm-100-disk-${disk}`);
+}
+
+test.each<Change>([
+  ["has a hold", (sim) => tag(sim, "pve2", /disk-1/, HOLD_TAG)],
+  [
+    "is the base of a disk there",
+    (sim) => snapshotLv(sim.node("pve2"), namesOn(sim, "pve2")[0] ?? "", "pve/vm-100-disk-0"),
+  ],
+  ["has data that the guest has lost", replaceDisks],
+])("a removal leaves a replica that %s", (_, change) =>
+  simulate(THIN, async (sim) => {
+    await add(sim, { running: false });
+    change(sim);
+    expect(await sim.run("pve1", removal)).toHaveLength(2);
+    expect(namesOn(sim, "pve2")).toHaveLength(2);
+  }),
+);
+
+it("a removal that fails on the target leaves the source's versions", async (sim) => {
+  await add(sim);
+  failing(sim, /^pve2: lvm\.pl lvremove/);
+  await errorOf(sim.run("pve1", removal));
+  expect(counts(sim)).toEqual([2, 2, 0]);
+});
+
+const discard = (
+  sim: Simulator,
+  extent: Discarded = { movedTo: undefined },
+  fields: Partial<InitialSync> = {},
+) => sim.run("pve1", (cluster) => discardSync(cluster, queued(fields), extent));
+
+it("a cancelled initial sync leaves the points, and the bases of all jobs", async (sim) => {
+  await add(sim, { replicas: ["pve3"] });
+  await takePoint(sim, "0100");
+  await sim.run("pve1", sync());
+  expect([await discard(sim), await discard(sim, undefined, { target: "pve3" })]).toEqual([true, true]);
+  expect(versionsOn(sim, "pve1").map(({ takenFor }) => takenFor)).toEqual(["pve3", undefined]);
+});
+
+it("an initial sync that drops one disk keeps what it has of the other, and all that has arrived", async (sim) => {
+  await add(sim, { replicas: [] });
+  await sim.run("pve1", sync());
+  await discard(sim, { only: [`${DISK}1`] });
+  expect(counts(sim)).toEqual([2, 2, 0]);
+  drop(sim, "pve2", /disk-1/);
+  await discard(sim, { only: [`${DISK}1`] });
+  expect(counts(sim)).toEqual([1, 1, 0]);
+});
+
+it("a cancelled initial sync waits for its target only if that may have something, and is a member", async (sim) => {
+  await add(sim, { replicas: [] });
+  await sim.crash("pve2");
+  await sim.wait(30_000);
+  const done = [{}, { sent: [] }, { target: "gone" }].map((fields) => discard(sim, undefined, fields));
+  expect(await Promise.all(done)).toEqual([false, true, true]);
+});
+
+it("the versions of an earlier guest keep its VMID", async (sim) => {
+  await add(sim, { running: false, disks: ["local-lvm"] });
+  tag(sim, "pve2", /^tmx/, "tmx.history=0123");
+  renameLv(sim.node("pve1"), "pve/vm-100-disk-0", "pve/vm-200-disk-0");
+  await sim.run("pve1", async (cluster) =>
+    renumber(cluster.here, [await cluster.node("pve2")], `${DISK}0`, "lvmthin:local-lvm/vm-200-disk-0"),
+  );
+  expect([versionsOn(sim, "pve1", "200").length, versionsOn(sim, "pve2").length]).toEqual([1, 1]);
+});
+
+const PATH = "/etc/pve/nodes/pve1/qemu-server/100.conf";
+const replaced = (text: string) => (sim: Simulator) => sim.node("pve1").write(PATH, text);
+
+test.each<[string, string, (sim: Simulator) => unknown]>([
+  ["is empty", "unsettled", replaced("")],
+  ["is being created", "unsettled", replaced("lock: create\nname: other\nnet0: virtio=BC:24:11:00:00:07\n")],
+  ["has vanished without a task", "gone", (sim) => sim.node("pve1").write(PATH, undefined)],
+])("a job whose guest's configuration %s is %s", (_, kind, change) =>
+  simulate(THIN, async (sim) => {
+    await add(sim, { running: false, config: "net0: virtio=BC:24:11:00:00:01\n" });
+    const fate = await sim.run("pve1", async (cluster) => {
+      const [job] = (await cluster.config()).jobs;
+      change(sim);
+      return job && fateOf(await cluster.config(), job, true);
+    });
+    expect<unknown>(fate).toEqual({ kind });
+  }),
+);
+
+it("only a node that takes part in a job keeps tailmox from being removed", async (sim) => {
+  await add(sim);
+  const ask = (name: string) => errorOf(sim.run(name, ({ here }) => assertNoThinJobs(here, name)));
+  expect([await ask("pve2"), await ask("pve3")]).toMatchObject([{ code: "E_COPY_IN_THE_WAY" }, undefined]);
+});
+
+it("a sync waits while the target is setting the former guest's replica aside", async (sim) => {
+  await add(sim, { running: false });
+  replaceDisks(sim);
+  sim.node("pve2").write(`${GUEST_COPIES}/100.qemu-server.former`, "");
+  expect([await sim.run("pve1", sync()), namesOn(sim, "pve2", /^kept/)]).toEqual(["busy", []]);
+});
+
+const CONTROL = { onJob: async () => undefined, commit: async () => true, mustStop: async () => false };
+
+it("an initial sync says why it waits, and hands nothing over that was stopped or is not on record", async (sim) => {
+  await add(sim, { replicas: [] });
+  const advance = (entry: InitialSync, control = {}) =>
+    sim.run("pve1", (cluster) => advanceSync(cluster, entry, { ...CONTROL, ...control }));
+  const entry = queued();
+  expect([await advance(entry, { mustStop: async () => true }), entry.stage]).toEqual(["waiting", "sending"]);
+  expect(await advance(queued({ stage: "handing over" }), { commit: async () => false })).toBe("waiting");
+  editConfig(sim.node("pve1"), "100", { lock: "backup" });
+  expect(await errorOf(advance(entry))).toMatchObject({ message: expect.stringContaining("locked") });
+});
+
+it("a source that is too full for a first snapshot is refused beforehand", async (sim) => {
+  await add(sim, { replicas: [] });
+  fillThinPool(sim.node("pve1"), { metadata: 0.97 });
+  expect(await errorOf(sim.run("pve1", replicate()))).toMatchObject({ code: "E_COPY_ROOM" });
+});
+
+it("the watch deletes nothing in a pool whose metadata is exhausted, and reads no counter of a failed one", async (sim) => {
+  await add(sim);
+  fillThinPool(sim.node("pve1"), { metadata: 1 });
+  Object.assign(thinPoolOn(sim.node("pve2")), { fault: "failed", snapshotCount: 13e6 });
+  await sim.wait(180_000);
+  expect(sim.logged(/lvremove|counters\.pl/)).toEqual([]);
+});
