@@ -221,6 +221,8 @@ export function findClash(
   volume: GuestVolume,
   target: string,
 ) {
+  // A plan asks this for each disk, and finding all namesakes compares each with every other.
+  if (!isNamesakeIn(storages, guest, volume.volid)) return undefined;
   const found = namesakesOf(storages, guest).find(({ volid, alias }) => volid === volume.volid && !alias);
   return found && describeClash(storages, guest, found, target);
 }
