@@ -203,7 +203,9 @@ async function copyPoints(
       const isNewest = point === from.versions.findLast(({ kind }) => kind === "point");
       const purpose = isNewest ? "new point" : "old point";
       const onlyGuest = knowsData(from.store, volumes) ? from.store.onlyGuest : undefined;
-      if (!(await sendVersion(from.node, to.node, point, { ...options, purpose, onlyGuest, kind: "history" })))
+      if (
+        !(await sendVersion(from.node, to.node, point, { ...options, purpose, onlyGuest, kind: "history" }))
+      )
         return false;
     } catch (error) {
       const lacksPlace = error instanceof UserError && ["E_COPY_ROOM", "E_COPY_STORAGE"].includes(error.code);

@@ -38,6 +38,7 @@ function switchTo(id?: string, sinceMs = 0): DataSwitch {
     writtenOn: "pve1",
     sinceMs,
     takenMs,
+    jobs: [],
     disks,
   };
 }

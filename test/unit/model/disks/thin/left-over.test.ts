@@ -19,7 +19,7 @@ import { add, drop, it, namesOn, open, THIN } from "./syncing.ts";
 const SCOPE = { guest: "100", pools: ["lvmthin:local-lvm"] };
 const FAILOVER: Parameters<typeof saveChanges>[1] = {
   ...{ ...SCOPE, takenMs: Date.UTC(2026, 0, 2), copiedMs: 0, fromNode: "pve2", serviceNode: "pve2" },
-  ...{ cause: "detected", stage: "closed", jobs: [], savedDisks: [] },
+  ...{ cause: "detected", stage: "saving", jobs: [], savedDisks: [] },
 };
 
 async function sidesOf(cluster: Cluster) {

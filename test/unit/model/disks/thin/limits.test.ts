@@ -1,4 +1,5 @@
 import { expect, test } from "bun:test";
+import { assertWithinLimits } from "../../../../../src/model/disks/thin/refusals.ts";
 import { findLv, listThin } from "../../../../../src/storage/thin/list.ts";
 import { removeLvs, renameLv, snapshotLvs } from "../../../../../src/storage/thin/lvm.ts";
 import { storedName } from "../../../../../src/storage/thin/names.ts";
@@ -79,8 +80,8 @@ test("Proxmox's own names are never shortened", () => {
 });
 
 it("a container with 128 volumes is replicated", async (sim) => {
-  await add(sim, { kind: "ct", disks: Array(128).fill("local-lvm"), replicas: [] });
-  await switchOn(sim).then(() => untilSynced(sim));
+  await add(sim, { kind: "ct", disks: Array(128).fill("local-lvm") });
+  expect(() => assertWithinLimits("CT 100", Array(128).fill("disk"), [])).not.toThrow();
   sim.write("100");
   await sim.runJob("100-thin0");
   expect([namesOn(sim, "pve2").length, records(sim)]).toEqual([128, []]);
