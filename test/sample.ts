@@ -83,6 +83,7 @@ const SECONDS: Readonly<Record<string, number>> = {
   "scenarios/rootfs": 120,
   "scenarios/setup": 200,
   "scenarios/simulator-contract": 170,
+  "scenarios/space-contract": 40,
   "scenarios/tune-cut-short": 230,
   "scenarios/tune-power-cut": 530,
   "scenarios/undo-cut-short": 310,

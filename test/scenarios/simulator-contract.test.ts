@@ -1,17 +1,15 @@
 import { afterAll, beforeAll, test } from "bun:test";
-import { entering, hostExec } from "../../lab/machines/exec.ts";
 import { crashHost } from "../../lab/machines/power.ts";
 import { openGate } from "../../src/host/gate.ts";
-import { type Argv, openHost, type Transport } from "../../src/host/host.ts";
+import { openHost } from "../../src/host/host.ts";
 import { noJournal } from "../../src/host/log.ts";
-import { spawn } from "../../src/host/spawn.ts";
-import { filesByCommand } from "../../src/host/ssh.ts";
 import { openCluster } from "../../src/model/cluster.ts";
 import { describeLab } from "../lab-only.ts";
 import { CONTRACT, type Subject } from "../sim/contract.ts";
 import { SMALL_DISK } from "./failovers.ts";
 import { type Fixture, STARTABLE } from "./fixture.ts";
 import { twoSites } from "./replicas.ts";
+import { transportOf, unreachable } from "./transport.ts";
 import { fillVolume } from "./volumes.ts";
 
 describeLab("what the simulator claims is true of real nodes", () => {
@@ -51,28 +49,3 @@ describeLab("what the simulator claims is true of real nodes", () => {
 
   for (const [title, run] of CONTRACT) test(title, () => run(subject));
 });
-
-/** Enters a host of the lab directly, in place of SSH. */
-async function transportOf({ plan, host }: Fixture, name: string): Promise<Transport> {
-  const enter = await entering(plan, host(name));
-  const run: Transport["run"] = (argv, { input, timeoutMs = 60_000 } = {}) =>
-    hostExec(plan, host(name), argv, { timeoutMs, ...(input !== undefined && { input }) });
-  return {
-    name,
-    run,
-    spawn: (argv, signal) => spawn([...enter, ...argv], signal),
-    ...filesByCommand(name, run, name),
-  };
-}
-
-function unreachable(name: string): Transport {
-  const run = async (argv: Argv) => ({
-    argv,
-    exitCode: 255,
-    stdout: "",
-    stderr: "Connection timed out",
-    timedOut: false,
-    durationMs: 0,
-  });
-  return { name, run, ...filesByCommand(name, run, name) };
-}

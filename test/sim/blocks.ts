@@ -82,6 +82,12 @@ export function writeBlocks(volume: Volume, changes: readonly Change[]): void {
   });
 }
 
+/** The positions at which `stored` has a block of its own, although `base` has the same content. */
+export function rewrittenIn(stored: Stored, base: Stored | undefined): number[] {
+  const [ours, theirs] = [blocksOf(stored), blocksOf(base)];
+  return stored.data.flatMap((write, at) => (write === base?.data[at] && ours[at] !== theirs[at] ? at : []));
+}
+
 /** Stops before the first write after which `fits` would be false, and returns the number of those before it. */
 export function writeWhile(volume: Volume, changes: readonly Change[], fits: () => boolean): number {
   const attempt = (some: readonly Change[]) => {

@@ -1,5 +1,5 @@
 import { type Change, writeWhile } from "./blocks.ts";
-import { POOL_BYTES, zfsPoolOf, zfsSpaceOf } from "./pool-space.ts";
+import { POOL_BYTES, zfsPoolOf, zfsRoomIn, zfsSpaceOf } from "./pool-space.ts";
 import { pausedGuests } from "./programs/guests.ts";
 import { thinPoolOn, usageOf, usedBytesIn } from "./thin-pools.ts";
 import { bytesOfWrite, HOLE, largeWrite, type SimNode, type Volume, type World } from "./world.ts";
@@ -46,7 +46,7 @@ function pickBlocks(
 }
 
 /** Returns false if the pool was too full for some of the writes. */
-function writeAsGuest(node: SimNode, disk: Volume, changes: readonly Change[]): boolean {
+export function writeAsGuest(node: SimNode, disk: Volume, changes: readonly Change[]): boolean {
   const [name] = [...node.volumes].find(([, one]) => one === disk) ?? [];
   if (name === undefined) return writeWhile(disk, changes, () => true) === changes.length;
   const pool = disk.lv?.pool ?? zfsPoolOf(node, name);
@@ -54,10 +54,12 @@ function writeAsGuest(node: SimNode, disk: Volume, changes: readonly Change[]): 
     ? thinPoolOn(node, pool).dataBytes
     : (node.zfsPools.get(pool)?.totalBytes ?? POOL_BYTES);
   const used = () => (disk.lv ? usedBytesIn(node, pool) : zfsSpaceOf(node, pool).used);
-  const mayWrite = !disk.lv || usageOf(node, pool).metadata < 1;
+  const room = () => (disk.lv ? total - used() : zfsRoomIn(node, pool));
   const isDiscard = changes.every(([, write]) => write === HOLE);
   node.notePeak(pool, used() / total);
-  const failed = changes.length - writeWhile(disk, changes, () => mayWrite && (isDiscard || used() < total));
+  // ZFS never overwrites in place, so a full pool also fails a write that would add nothing.
+  const mayWrite = disk.lv ? usageOf(node, pool).metadata < 1 : isDiscard || room() > 0;
+  const failed = changes.length - writeWhile(disk, changes, () => mayWrite && (isDiscard || room() >= 0));
   node.notePeak(pool, failed > 0 ? 1 : used() / total);
   node.recordOf(pool).failedWrites += failed;
   if (failed > 0) node.world.log.push(`${node.name}: (a write to ${name} fails, because ${pool} is full)`);

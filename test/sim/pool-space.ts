@@ -26,14 +26,19 @@ export function freeBytesOn(node: SimNode): number {
   return zfsSpaceOf(node, "rpool").available;
 }
 
-/** The space in the pool of a dataset. */
-export function zfsSpaceOf(node: SimNode, dataset: string): { used: number; available: number } {
-  const [pool = ""] = dataset.split("/");
+/** It is negative if the pool has more than fits. */
+export function zfsRoomIn(node: SimNode, pool: string): number {
   const space = node.zfsPools.get(pool);
   const filled = space && pool !== "rpool" ? undefined : limits.get(node);
   const limit = filled ?? (space && space.totalBytes - space.otherBytes);
-  const available = limit === undefined ? POOL_BYTES : Math.max(0, limit - usedByVolumes(node, pool));
-  return { available, used: (space?.totalBytes ?? POOL_BYTES) - available };
+  return limit === undefined ? POOL_BYTES : limit - usedByVolumes(node, pool);
+}
+
+/** The space in the pool of a dataset. */
+export function zfsSpaceOf(node: SimNode, dataset: string): { used: number; available: number } {
+  const [pool = ""] = dataset.split("/");
+  const available = Math.max(0, zfsRoomIn(node, pool));
+  return { available, used: (node.zfsPools.get(pool)?.totalBytes ?? POOL_BYTES) - available };
 }
 
 /** Whatever creates a dataset or a snapshot needs some space, even if it adds no data. */

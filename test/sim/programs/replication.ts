@@ -7,7 +7,7 @@ import {
   type SectionEdit,
   setting,
 } from "../../../src/pve/files/section-file.ts";
-import { bytesOnlyIn } from "../blocks.ts";
+import { bytesOnlyIn, rewrittenIn } from "../blocks.ts";
 import type { Database } from "../database.ts";
 import { replicableOf } from "../guest-needs.ts";
 import { assertStreamFits, freeBytesOn } from "../pool-space.ts";
@@ -286,7 +286,8 @@ export function importVolume(
     "receive incremental stream",
     bytesOnlyIn(snapshots.slice(newest + 1), [snapshots[newest]]),
   );
-  for (const snapshot of snapshots.slice(newest + 1)) addSnapshot(replica, snapshot);
+  for (const [at, snapshot] of snapshots.entries())
+    if (at > newest) addSnapshot(replica, snapshot, rewrittenIn(snapshot, snapshots[at - 1]));
 }
 
 const scheduler = () => ({ isBusy: false });

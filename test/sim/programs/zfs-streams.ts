@@ -1,5 +1,5 @@
 import type { StreamingProcess } from "../../../src/host/host.ts";
-import { bytesOnlyIn } from "../blocks.ts";
+import { bytesOnlyIn, rewrittenIn } from "../blocks.ts";
 import { assertSpace, assertStreamFits, freeBytesOn, partialBytesOf } from "../pool-space.ts";
 import { crossUplink, fillerOf } from "../uplink.ts";
 import { Exit, type Program, type SimNode, type Snapshot, type Volume, type World } from "../world.ts";
@@ -11,6 +11,7 @@ interface Stream extends Pick<Snapshot, "name" | "guid" | "data"> {
   /** The guid of the snapshot on which an incremental stream builds. */
   readonly from: string | undefined;
   readonly bytes: number;
+  readonly rewritten: readonly number[];
   readonly isResumed: boolean;
 }
 
@@ -45,6 +46,7 @@ function streamOf(node: SimNode, args: readonly string[]): Stream {
     data: snapshot.data,
     from: from || undefined,
     bytes: bytesOnlyIn([snapshot], [origin]),
+    rewritten: rewrittenIn(snapshot, origin),
     isResumed: token !== undefined,
   };
 }
@@ -181,7 +183,7 @@ function beginReceive(node: SimNode, args: readonly string[], stream: Stream): (
     if (isForced && base && !isNew) rollBack(node, volume, base, true);
     volume.token = undefined;
     node.volumes.set(name, volume);
-    addSnapshot(volume, stream);
+    addSnapshot(volume, stream, stream.rewritten);
   };
 }
 

@@ -1,6 +1,6 @@
 import { dirname } from "node:path/posix";
 import { setting } from "../../../src/pve/files/section-file.ts";
-import { bytesOnlyIn, type Stored, shareBlocks, unsharedBytes } from "../blocks.ts";
+import { bytesOnlyIn, type Stored, shareBlocks, unsharedBytes, writeBlocks } from "../blocks.ts";
 import {
   assertSpace,
   noteZfsPeaks,
@@ -12,7 +12,7 @@ import {
   zfsSpaceOf,
 } from "../pool-space.ts";
 import { sectionsIn } from "../storage-config.ts";
-import { Exit, type Program, type SimNode, type Snapshot, type Volume, type World } from "../world.ts";
+import { Exit, HOLE, type Program, type SimNode, type Snapshot, type Volume, type World } from "../world.ts";
 import { plainLvs } from "./lvm.ts";
 
 /* The `zfs` command, whose datasets are the pools, their storages and the volumes. Source: docs/facts/zfs.md. */
@@ -53,6 +53,8 @@ const creations = new WeakMap<World, Map<string, number>>();
 export function addSnapshot(
   volume: Volume,
   { name, guid, data }: Pick<Snapshot, "name" | "guid" | "data">,
+  /** A stream also has the blocks that were rewritten with the same content, and they take new space. */
+  rewritten: readonly number[] = [],
 ): Snapshot {
   const snapshot = {
     name,
@@ -63,6 +65,10 @@ export function addSnapshot(
     header: volume.header ?? 0,
   };
   volume.data = data;
+  writeBlocks(
+    volume,
+    rewritten.map((at) => [at, data[at] ?? HOLE]),
+  );
   volume.snapshots.push(shareBlocks(snapshot, volume));
   return snapshot;
 }
