@@ -89,14 +89,14 @@ export function formatPresentState(change: RestoreSwitch, deletesPoints: boolean
 /** What may keep the replicas from following. */
 export function formatReplicas(
   { config, nodes }: Versions,
-  { saved, bytes = 0 }: Version,
+  { saved, bytes = 0, on }: Version,
   change: RestoreSwitch,
 ): string[] {
   const needs = change.disks.slice(0, 1).map(({ volume }) => ({ dataset: volume, bytes }));
   return jobsOf(config, change.guest).flatMap(({ target }) => {
     const there = nodes.get(target);
     if (!there) return `!! ${target} does not answer, so its replica follows only when it is back.`;
-    const shortage = saved && bytes > 0 && findShortage(there, needs);
+    const shortage = saved && bytes > 0 && !on.includes(target) && findShortage(there, needs);
     return shortage ? `!! ${target} may lack ${size(shortage.missing)} for the replica of this point.` : [];
   });
 }

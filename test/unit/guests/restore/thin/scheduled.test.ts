@@ -139,6 +139,14 @@ it("if home has changed a block, the other site's copies stay, and the owner goe
   expect(await nextTest(sim)).toMatchObject({ outcome: "passed" });
 });
 
+it("going back to the other site's copy does not claim that this site lacks room for it", async (sim) => {
+  const { goBack } = await findRot(sim, "pve1");
+  fillThinPool(sim.node("pve2"), { data: 0.96 });
+  await sim.run("pve1", restoring(goBack.split(" ")[2] ?? "", { dryRun: true }));
+  expect(sim.output.join()).toContain("bring its replicas up to date");
+  expect(sim.output.join()).not.toContain("may lack");
+});
+
 it("if the other site has changed a block, the owner discards its copy", async (sim) => {
   const { discard } = await findRot(sim, "pve2");
   await follow(sim, discard);
