@@ -20,6 +20,8 @@ import (
 
 // Runs the kernel and the way to it, until one of them ends.
 func hostKernel(argv []string) error {
+	// It has every volume open, so it is among the users that tailmox ends before it deletes one.
+	signal.Notify(make(chan os.Signal, 1), syscall.SIGTERM)
 	scratch, err := makeScratch()
 	if err != nil {
 		return err
