@@ -55,6 +55,12 @@ export async function buildForThisHost({ version }: Sources): Promise<string> {
   return target(HOST_SYSTEM);
 }
 
+/** Compiles another entry point in the same way for this machine, and returns the executable's path in `into`. */
+export async function buildVariant(entry: string, into: string): Promise<string> {
+  await compile(HOST_SYSTEM, (await readSources()).version, into, [], entry);
+  return join(into, fileName(HOST_SYSTEM));
+}
+
 const HOST_SYSTEM = process.arch === "arm64" ? "linux-arm64" : "linux-x64";
 
 /** Writes what `tailmox up HOST...` needs to a directory: the executable for this machine and those for the hosts. */
@@ -134,6 +140,7 @@ async function compile(
   version: string,
   into: string,
   flags: readonly string[] = [],
+  entry = join(project, "src/main.ts"),
 ): Promise<void> {
   // It builds in a temporary directory, so that an interruption leaves no partial executable. The file keeps its name,
   // because the name is embedded in it.
@@ -157,7 +164,7 @@ async function compile(
         ...flags,
         `--define=BUILT_VERSION=${JSON.stringify(version)}`,
         `--outfile=${unfinished}`,
-        join(project, "src/main.ts"),
+        entry,
       ],
       { cwd: project, timeoutMs: 300_000, env: { BUN_INSTALL_CACHE_DIR: join(cache, "bun") } },
     );
