@@ -1,6 +1,7 @@
 import { expect, test } from "bun:test";
 import fc from "fast-check";
 import { isShortRun } from "../../slice.ts";
+import { cpuMsOf } from "../cpu-time.ts";
 import { PARSERS } from "./parsers.ts";
 import { anyText, survives } from "./texts.ts";
 
@@ -55,14 +56,7 @@ test.each(Object.entries(PARSERS))(
 
 /** Once slow may be this machine; twice is the parser. */
 function expectQuick(read: (text: string) => unknown, text: string): void {
-  const ms = timeOf(read, text);
-  expect(ms > LONGEST_MS ? timeOf(read, text) : ms).toBeLessThan(LONGEST_MS);
-}
-
-/** By the processor's time, where others keep the machine busy. */
-function timeOf(read: (text: string) => unknown, text: string): number {
-  const [started, before] = [performance.now(), process.cpuUsage()];
-  survives(() => read(text));
-  const { user, system } = process.cpuUsage(before);
-  return Math.min(performance.now() - started, (user + system) / 1000);
+  const time = () => cpuMsOf(() => survives(() => read(text)));
+  const ms = time();
+  expect(ms > LONGEST_MS ? time() : ms).toBeLessThan(LONGEST_MS);
 }

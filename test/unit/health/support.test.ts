@@ -2,6 +2,7 @@ import { expect, test } from "bun:test";
 import { clean, collectSupportFiles } from "../../../src/health/support.ts";
 import { LEAVE_STATE } from "../../../src/model/records/leave.ts";
 import { simulate } from "../../sim/simulator.ts";
+import { cpuMsOf } from "../cpu-time.ts";
 
 /** `tailscale status --json` of a tailnet that belongs to a person, as far as it names her. */
 const STATUS = `{
@@ -49,9 +50,8 @@ test.each([
 });
 
 test("a text that somebody made for it does not keep it busy", () => {
-  const started = performance.now();
-  clean(`${"a".repeat(1_000_000)} ${"a@".repeat(300_000)} ${"a.".repeat(300_000)}`);
-  expect(performance.now() - started).toBeLessThan(5_000);
+  const text = `${"a".repeat(1_000_000)} ${"a@".repeat(300_000)} ${"a.".repeat(300_000)}`;
+  expect(cpuMsOf(() => clean(text))).toBeLessThan(5_000);
 });
 
 test("the archive has all of doctor's findings, also those about a state file", () =>

@@ -80,10 +80,11 @@ describe.if(process.platform === "linux")("the child that reads", () => {
     symlinkSync("../pve/hangs", `${root}/etc/corosync/link`);
     symlinkSync("pve", `${root}/etc/tailmox`);
     const paths = ["/etc/pve/hangs", "/etc/corosync/link", "/etc/tailmox/hangs"];
-    const started = performance.now();
-    const reads = await Promise.allSettled(paths.map(host.text));
+    const pending = paths.map(host.text);
+    await Promise.race(pending).catch(() => Bun.sleep(100));
+    expect(pending.map((read) => Bun.peek.status(read))).toEqual(Array(3).fill("rejected"));
+    const reads = await Promise.allSettled(pending);
     expect(reads).toMatchObject(Array(3).fill({ reason: { code: "E_PVE_DOWN" } }));
-    expect(performance.now() - started).toBeLessThan(19_000);
     expect(await host.text("/etc/pve/priv/authorized_keys")).toBe("key\n");
     expect(await readers()).toHaveLength(1);
   }, 60_000);

@@ -3,9 +3,7 @@ import { readdirSync } from "node:fs";
 import { isMissing, run, waitFor } from "../../../src/host/run.ts";
 
 test("a child that holds the pipes open does not extend the timeout", async () => {
-  const started = performance.now();
-  const result = await run(["sh", "-c", "echo first; sleep 8; echo second"], { timeoutMs: 300 });
-  expect(performance.now() - started).toBeLessThan(5_000);
+  const result = await run(["sh", "-c", "echo first; sleep 60; echo second"], { timeoutMs: 300 });
   expect(result).toMatchObject({ timedOut: true, exitCode: null, stdout: "first\n" });
   expect(result.stderr).toBe("it timed out after 1 s");
 });
@@ -13,9 +11,7 @@ test("a child that holds the pipes open does not extend the timeout", async () =
 test("an aborted program ends at once", async () => {
   const off = new AbortController();
   setTimeout(() => off.abort(), 200);
-  const started = performance.now();
-  expect((await run(["sleep", "8"], { signal: off.signal })).exitCode).toBeNull();
-  expect(performance.now() - started).toBeLessThan(3_000);
+  expect((await run(["sleep", "60"], { signal: off.signal })).exitCode).toBeNull();
 });
 
 test("a program with endless output is terminated, and its output is discarded", async () => {

@@ -153,9 +153,11 @@ describe("the monitor", () => {
     const members = ["127.0.0.1"];
     const server = await listen("127.0.0.1", 28_017, () => monitor.served && { ...monitor.served, members });
     await Bun.sleep(1_000);
+    const askedMs = Date.now();
     const report = await askMonitor("127.0.0.1", 28_017);
+    const tookMs = Date.now() - askedMs;
     expect(report?.answers.get("quorum")?.exitCode).toBe(0);
-    expect(Math.abs(report?.clock.aheadMs ?? Number.NaN)).toBeLessThan(500);
+    expect(Math.abs(report?.clock.aheadMs ?? Number.NaN)).toBeLessThan(tookMs + 100);
     server.stop();
     monitor.close();
   });

@@ -89,9 +89,7 @@ test("an auth key appears in no argument, and in no file that a killed login wou
 test("a login link that is not opened times out", async () => {
   const { host } = waiting(status("NeedsLogin", LINK));
   const { pages, timeouts } = ui(1_200);
-  const started = performance.now();
   expect(await codeOf(logIn({ ...SPEC, timeouts }).do(host, () => {}))).toBe("E_LOGIN_TIMEOUT");
-  expect(performance.now() - started).toBeLessThan(4_000);
   expect(pages).toEqual([LINK]);
 });
 

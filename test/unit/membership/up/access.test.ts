@@ -2,6 +2,7 @@ import { describe, expect, test } from "bun:test";
 import fc from "fast-check";
 import { parseSs, parseWho, readAdministrators } from "../../../../src/membership/up/lockout.ts";
 import { lockedOut, parseFirewall } from "../../../../src/pve/firewall.ts";
+import { cpuMsOf } from "../../cpu-time.ts";
 
 const LAN = { who: "this host's LAN", from: "192.168.1.0/24" };
 const ADMIN = { who: "an administrator who is logged in", from: "203.0.113.7" };
@@ -93,7 +94,6 @@ test("administrators are found through the session, who and open connections, wi
 });
 
 test("a connection with a very long zone name is parsed quickly", () => {
-  const started = performance.now();
-  parseSs(`0 0 [fe80::2]:22 [fe80::3${"%x]".repeat(30_000)}y:50024\n`);
-  expect(performance.now() - started).toBeLessThan(500);
+  const line = `0 0 [fe80::2]:22 [fe80::3${"%x]".repeat(30_000)}y:50024\n`;
+  expect(cpuMsOf(() => parseSs(line))).toBeLessThan(500);
 });
