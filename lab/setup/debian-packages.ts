@@ -38,6 +38,7 @@ export const FOR_TESTS: Packages = {
   chromium: "opens the monitoring dashboard in tests",
   conntrack: "deletes tracked connections in the tests of the guest network",
   iptables: "imitates the firewalls of Tailscale and Proxmox in tests",
+  "libperl-critic-perl": "checks the Perl scripts",
   lintian: "checks the tailmox package",
   "man-db": "checks the man page",
   shellcheck: "checks the shell scripts",

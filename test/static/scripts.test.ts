@@ -4,7 +4,7 @@ import { tmpdir } from "node:os";
 import { basename, join } from "node:path";
 import { Glob } from "bun";
 import { projectDir } from "../../lab/paths.ts";
-import { ensureShellcheck } from "../../lab/setup/shellcheck.ts";
+import { ensurePerlcritic, ensureShellcheck } from "../../lab/setup/linters.ts";
 import { run } from "../../src/host/run.ts";
 import { abridge } from "../../src/host/script.ts";
 
@@ -39,6 +39,20 @@ test.each(PERL)("%s compiles", async (file) => {
   } finally {
     await rm(modules, { recursive: true });
   }
+});
+
+test("Perl files pass perlcritic and use warnings, except for the listed older ones", async () => {
+  const older = (await read("test/static/older-perl.txt")).split("\n").filter((line) => /^\w/.test(line));
+  const files = find("{src,lab,test,bench,research}/**/*.p[lm]");
+  const perlcritic = await ensurePerlcritic();
+  const profile = ["--profile", "test/static/perlcriticrc"];
+  const check = (paths: readonly string[], input = "") =>
+    run([...perlcritic, ...profile, ...paths], { cwd: projectDir, input, timeoutMs: 240_000 });
+
+  expect(older.filter((file) => !files.includes(file))).toEqual([]);
+  const newer = files.filter((file) => !older.includes(file));
+  expect(await check(["--quiet", ...newer])).toMatchObject({ exitCode: 0, stdout: "" });
+  expect((await check([], "use strict;\nprint 1;\n")).stdout).toContain("RequireUseWarnings");
 });
 
 test("each script has a name of its own, and can be told from the others in the journal", async () => {
