@@ -71,7 +71,9 @@ async function make(plan: LabPlan, { step }: Progress): Promise<void> {
     step(`preparing the disks of ${counted(hosts.length, "host")}`, "usually 3 s", async () => {
       const files = await filesFor(plan);
       await Promise.all(
-        hosts.map((host) => prepareHost(plan, host, { files: [...files, ...storageFiles(host)] })),
+        hosts.map(async (host) =>
+          prepareHost(plan, host, { files: [...files, ...(await storageFiles(host))] }),
+        ),
       );
     }),
     startHypervisor(plan),

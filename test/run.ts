@@ -13,11 +13,13 @@ import { staysInMemory } from "./in-memory.ts";
 import { isInQuickCheck } from "./quick-check.ts";
 import { type Counts, openResults, type Part } from "./results.ts";
 import {
+  FIRST_PATH,
   IN_LAB,
-  minutesFor,
+  isInGate,
   nameOf,
   type Run,
   readSeed,
+  SAMPLE_MINUTES,
   sampleOf,
   scheduleOf,
   secondsOf,
@@ -29,7 +31,8 @@ import { SHORT_VARIABLE, SLICE_VARIABLE } from "./slice.ts";
  * Sets up what the tests need, runs them, and ends with a line that counts them. docs/contributing.md lists the options.
  *
  * `npm test` is a quick check with one cluster in the lab. With `--ci`, it runs every test that needs no lab, and a
- * seeded sample of the others that fits into `--minutes`.
+ * fixed set of the others.
+ * `npm run test:sample` passes `--sample`, and runs a seeded sample of the remaining lab tests that fits into `--minutes`.
  * `npm run test:long` passes `--all`, and runs every test that has not yet passed with the present sources.
  * Arguments such as `mock scenarios/up` limit either command to these groups and files.
  */
@@ -54,7 +57,7 @@ const LINES_OF_A_FAILURE = 40;
 const { flags, names, minutes } = readArgs();
 const roots = flags.rootfs ?? [];
 const named = names.map((name) => `test/${name}`);
-const isPlain = named.length === 0 && !flags.ci && !flags.all;
+const isPlain = named.length === 0 && !flags.ci && !flags.all && !flags.sample;
 const forLab =
   roots.length > 0 ? testFiles(ON_ROOTS).filter((file) => file !== NOT_ON_ROOTS) : testFiles(IN_LAB);
 const known = roots.length > 0 ? forLab : [...testFiles([...QUICK, ...BUSY]), ...forLab];
@@ -69,7 +72,7 @@ if (unknown !== undefined) {
 const beginnings = named.map((name) => (known.includes(`${name}.test.ts`) ? `${name}.test.ts` : name));
 const isNamed = (file: string) => named.length === 0 || beginnings.some((name) => file.startsWith(name));
 const parts: Part[] = [
-  ...(roots.length > 0 ? [] : [QUICK, BUSY]).map((groups) => ({
+  ...(roots.length > 0 || flags.sample ? [] : [QUICK, BUSY]).map((groups) => ({
     name: groups.join(" and "),
     files: testFiles(groups).filter(isPlain ? isInQuickCheck : isNamed),
     inLab: false,
@@ -96,12 +99,15 @@ if (missing.length > 0) {
 } else if (inLab.length > 0) {
   // On roots of its own a lab makes what it needs itself.
   const images = roots.length > 0 ? [] : (["pve8", "pve9"] as const);
-  // The smoke scenarios need the ZFS kernel and a plain Debian host. Building these with the rest of the set-up keeps
+  // The smoke scenarios need the ZFS kernel, LVM and a plain Debian host. Building these with the rest of the set-up keeps
   // the compiler from slowing down a running lab, and the build out of a file's time limit.
-  const smoke = named.length === 0 && (flags.ci === true || flags.all === true);
+  const smoke = named.length === 0 && !isPlain;
   await ensureSetup(
     progressOnStderr(),
-    images.map((release) => ({ release, zfs: smoke, plain: smoke })),
+    images.flatMap((release) => [
+      { release, zfs: smoke, plain: smoke },
+      ...(smoke ? [{ release, lvm: true }] : []),
+    ]),
     { packages: FOR_TESTS },
   );
 }
@@ -192,12 +198,15 @@ async function remembered(part: Part, work: () => Promise<Counts>): Promise<void
 }
 
 async function chosen(): Promise<readonly Run[]> {
-  if (flags.all || named.length > 0) return inLab.map((file) => ({ file }));
+  if (!flags.sample) {
+    const isChosen = (file: string) =>
+      flags.all || named.length > 0 || (flags.ci ? isInGate(file) : file === FIRST_PATH);
+    return inLab.filter(isChosen).map((file) => ({ file }));
+  }
   const seed = await readSeed();
-  const ci = flags.ci === true;
-  const budget = flags.minutes === undefined ? minutesFor(ci, performance.now()) : minutes;
-  const runs = sampleOf(inLab, seed, { minutes: budget, ci });
-  const again = `npm test -- ${flags.ci ? "--ci " : ""}--minutes ${budget}`;
+  const budget = flags.minutes === undefined ? SAMPLE_MINUTES : minutes;
+  const runs = sampleOf(inLab, seed, budget);
+  const again = ["npm run test:sample -- --minutes", budget, ...names].join(" ");
   console.log(
     `\n== Lab tests: a sample of ${runs.length} of ${inLab.length} files (npm run test:long runs all)`,
   );
@@ -234,7 +243,7 @@ async function testAll(
     },
     all: true,
     reject: false,
-    timeout: flags.all || named.length > 0 ? 150 * 60_000 : 40 * 60_000,
+    timeout: flags.all || flags.sample || named.length > 0 ? 150 * 60_000 : 40 * 60_000,
   });
   let sinceVerdict: string[] = [];
   for await (const line of running.iterable({ from: "all" })) {
@@ -275,12 +284,17 @@ function readArgs() {
         minutes: { type: "string" },
         results: { type: "string" },
         rootfs: { type: "string", multiple: true },
+        sample: { type: "boolean" },
         table: { type: "boolean" },
       },
       allowPositionals: true,
     });
     const onlyLong = (["again", "results", "table"] as const).find((name) => values[name] !== undefined);
     if (onlyLong && !values.all) throw new Error(`--${onlyLong} is an option of npm run test:long.`);
+    if ([values.all, values.ci, values.sample].filter(Boolean).length > 1)
+      throw new Error("--all, --ci and --sample exclude each other.");
+    if (values.minutes !== undefined && !values.all && !values.sample)
+      throw new Error("--minutes is an option of npm run test:sample and npm run test:long.");
     const narrowing = NARROWING.find((name) => process.env[name]);
     if (narrowing && values.all)
       throw new Error(`npm run test:long runs every case. Unset ${narrowing}, or use npm test -- NAME.`);

@@ -99,6 +99,7 @@ const SECONDS: Readonly<Record<string, number>> = {
   "smoke/failover": 435,
   "smoke/lan-move": 110,
   "smoke/leave-and-remove": 195,
+  "smoke/lvm-thin": 400,
   "smoke/upgrade": 150,
 };
 
@@ -115,22 +116,19 @@ const SLICES: Readonly<Record<string, number>> = {
 /** Every slice builds its own lab. */
 const SECONDS_PER_SLICE = 150;
 
-/** Every sample has the first user's path. */
-const ALWAYS = ["test/scenarios/up.test.ts"];
-/** The smoke scenarios also form their clusters with Headscale. The recordings say whether the mock can be trusted. */
-const ALWAYS_IN_CI = ["test/smoke/", "test/mock/recordings.test.ts"];
+/** A plain `npm test` follows only the first user's path in the lab. */
+export const FIRST_PATH = "test/scenarios/up.test.ts";
+/** The lab tests that gate every change. The recordings say whether the mock can be trusted. */
+const GATE = [FIRST_PATH, "test/smoke/", "test/mock/recordings.test.ts"];
+
+export function isInGate(file: string): boolean {
+  return GATE.some((name) => file.startsWith(name));
+}
 
 /** The folders under test/ whose files need a lab. */
 export const IN_LAB = ["lab", "contract", "mock", "cluster", "smoke", "scenarios"] as const;
 
-/**
- * How many minutes the lab tests of a sample may take, unless `--minutes` is given. CI aims at 40 in all, of which the
- * set-up and the other tests take a share that depends on the machine. On a slow one, the lab tests also take up to
- * a third longer than SECONDS says. The quick check has no time for more than ALWAYS.
- */
-export function minutesFor(ci: boolean, elapsedMs: number): number {
-  return ci ? Math.max(1, Math.floor(0.75 * (36 - elapsedMs / 60_000))) : 1;
-}
+export const SAMPLE_MINUTES = 40;
 
 /** A test file, or one slice of it such as "2/4". */
 export interface Run {
@@ -139,25 +137,20 @@ export interface Run {
 }
 
 /**
- * Draws files in the order of the seed for as long as they fit into the time. For CI it first takes every smoke
- * scenario, even if these exceed the time, and then one other scenario: otherwise short files would crowd out a long one.
+ * Draws files that are not in the gate, in the order of the seed, for as long as they fit into the time. It takes one
+ * scenario first, because short files would otherwise crowd out a long one.
  */
-export function sampleOf(
-  files: readonly string[],
-  seed: string,
-  { minutes, ci }: { readonly minutes: number; readonly ci: boolean },
-): Run[] {
+export function sampleOf(files: readonly string[], seed: string, minutes: number): Run[] {
   const random = seededRandom(Number.parseInt(seed.slice(0, 7), 16) || 0);
   const shuffled = files
+    .filter((file) => !isInGate(file))
     .map((file) => ({ run: drawSlice(file, random), rank: random() }))
     .sort((a, b) => a.rank - b.rank)
     .map(({ run }) => run);
-  const taken = shuffled.filter(
-    ({ file }) => ALWAYS.includes(file) || (ci && ALWAYS_IN_CI.some((name) => file.startsWith(name))),
-  );
+  const taken: Run[] = [];
   const fits = (run: Run) => !taken.includes(run) && scheduleOf([...taken, run]).seconds <= minutes * 60;
   const scenario = shuffled.find((run) => run.file.startsWith("test/scenarios/") && fits(run));
-  if (ci && scenario) taken.push(scenario);
+  if (scenario) taken.push(scenario);
   for (const run of shuffled) if (fits(run)) taken.push(run);
   return taken;
 }

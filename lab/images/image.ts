@@ -9,7 +9,7 @@ import { fileDigest } from "./file-digest.ts";
 import { withLock } from "./lock.ts";
 import { mockLayer } from "./mock-layer.ts";
 import { pruneImages } from "./prune.ts";
-import { baseRecipe, type ImageFile, type Recipe, type Release, recipeDigest } from "./recipe.ts";
+import { baseRecipe, type ImageFile, lvmRecipe, type Recipe, type Release, recipeDigest } from "./recipe.ts";
 import { writeFiles } from "./write-files.ts";
 
 /** Lower directories of an overlay, the uppermost first. */
@@ -37,19 +37,20 @@ export async function ensureImage(
   const images = parts.dir ?? join(cacheDir, "images");
   const recipe = parts.recipe ?? baseRecipe(release);
   const layer = parts.layer ?? (await mockLayer(release));
-  const base = join(images, `${release}-${recipeDigest(recipe)}`);
-  const upper = join(images, `${release}-over-${recipeDigest({ base, layer }, fileDigest)}`);
+  const family = recipe.variant ? `${release}-${recipe.variant}` : release;
+  const base = join(images, `${family}-${recipeDigest(recipe)}`);
+  const upper = join(images, `${family}-over-${recipeDigest({ base, layer }, fileDigest)}`);
   const lowers: Lowers = layer.length > 0 ? [upper, base] : [base];
   if (lowers.every((dir) => existsSync(dir))) return lowers;
   await withLock(
-    join(images, `${release}.lock`),
+    join(images, `${family}.lock`),
     async () => {
       if (!existsSync(base)) {
         progress(`${recipe.suite} root: ${whyAbsent(base)} (usually 20 s)`);
         await bootstrap(recipe, base, progress);
       }
       if (layer.length > 0 && !existsSync(upper)) await makeLayer(upper, layer, base);
-      await pruneImages(images, release, lowers, progress);
+      await pruneImages(images, family, lowers, progress);
     },
     progress,
   );
@@ -61,11 +62,15 @@ export async function ensureImage(
  * Throws E_LAB_IMAGE when the root is none, and what `ensureImage` throws.
  */
 export async function imageForHost(
-  host: Pick<HostPlan, "release" | "rootfs"> & { readonly plain?: boolean },
+  host: Pick<HostPlan, "release" | "rootfs"> & { readonly plain?: boolean; readonly lvm?: boolean },
   progress?: (line: string) => void,
 ): Promise<Lowers> {
   if (host.rootfs === undefined) {
-    const lowers = await ensureImage(host.release, progress);
+    const lowers = await ensureImage(
+      host.release,
+      progress,
+      host.lvm ? { recipe: lvmRecipe(host.release) } : {},
+    );
     // The Debian root is the lowest.
     return host.plain ? [lowers.at(-1) ?? lowers[0]] : lowers;
   }

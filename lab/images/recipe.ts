@@ -20,6 +20,8 @@ export interface ImageFile {
 /** All that decides what a Debian root of the lab holds. */
 export interface Recipe {
   readonly release: Release;
+  /** The images of different variants are kept side by side. */
+  readonly variant?: "lvm";
   readonly suite: string;
   readonly packages: readonly string[];
   readonly arguments: readonly string[];
@@ -51,6 +53,12 @@ export function baseRecipe(release: Release): Recipe {
       { path: "/etc/ssh/sshd_config", line: "#PermitRootLogin prohibit-password", by: "PermitRootLogin yes" },
     ],
   };
+}
+
+/** The same with what Proxmox brings for LVM-thin. Other hosts lack it, so that they cannot reach the machine's disks. */
+export function lvmRecipe(release: Release): Recipe {
+  const packages = [...PACKAGES, "lvm2", "thin-provisioning-tools", "zstd", "perl", "libnet-ssleay-perl"];
+  return { ...baseRecipe(release), variant: "lvm", packages };
 }
 
 /** Twelve hex digits that change with anything in the recipe; `digestOf` gives the digest of a copied file. */

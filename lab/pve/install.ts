@@ -16,6 +16,7 @@ const PERL_MODULES = [
   "LXC/Config",
   "QemuConfig",
   "QemuServer",
+  "QemuServer/Monitor",
   "Storage",
   "Tools",
 ];

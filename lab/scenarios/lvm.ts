@@ -2,7 +2,7 @@ import type { ScenarioInput } from "../scenario.ts";
 
 export default {
   name: "lvm",
-  summary: "two default installations with real LVM-thin; needs --rootfs",
+  summary: "two default installations with real LVM-thin",
   tailnet: "headscale",
   sites: [{ name: "home" }, { name: "parents" }],
   hosts: [

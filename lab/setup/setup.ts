@@ -1,5 +1,6 @@
 import { ensureExecutable } from "../../scripts/build.ts";
 import { ensureImage } from "../images/image.ts";
+import { baseRecipe, lvmRecipe, recipeDigest } from "../images/recipe.ts";
 import type { Progress } from "../progress.ts";
 import { ensureMock } from "../pve/build.ts";
 import type { Scenario } from "../scenario.ts";
@@ -29,7 +30,10 @@ export async function ensureSetup(
       ensureDebianPackages(packages, note),
     );
   }
-  const releases = [...new Set(hosts.filter((host) => !host.rootfs).map((host) => host.release))];
+  const recipes = hosts
+    .filter(({ rootfs }) => !rootfs)
+    .map(({ release, lvm }) => (lvm ? lvmRecipe : baseRecipe)(release));
+  const distinct = [...new Map(recipes.map((recipe) => [recipeDigest(recipe), recipe])).values()];
   const needsZfs = hosts.some(({ zfs, lvm }) => zfs || lvm);
   await step(
     "building images and programs",
@@ -43,10 +47,10 @@ export async function ensureSetup(
         // Only these need more of Debian than their image has.
         ...(hosts.some(({ plain }) => plain) ? [ensureDebianRepository(note)] : []),
         ...(needsZfs ? [ensureZfs(note)] : []),
-        ...releases.map(async (release) => {
+        ...distinct.map(async (recipe) => {
           // Debian's part does not need the mock, and downloads while the compilers keep the cores busy.
-          await Promise.all([ensureImage(release, note, { layer: [] }), ensureMock(note)]);
-          await ensureImage(release, note);
+          await Promise.all([ensureImage(recipe.release, note, { recipe, layer: [] }), ensureMock(note)]);
+          await ensureImage(recipe.release, note, { recipe });
         }),
       ]);
     },

@@ -1,5 +1,6 @@
 import { join } from "node:path";
 import { goBuild } from "../go-build.ts";
+import { imageForHost } from "../images/image.ts";
 import type { ImageFile } from "../images/recipe.ts";
 import { binDir } from "../paths.ts";
 import type { HostPlan } from "../plan.ts";
@@ -16,11 +17,12 @@ export async function ensureZfs(progress: (line: string) => void): Promise<void>
 }
 
 /** The files for the storage that a host's scenario asks for. Throws what `lvmFiles` throws. */
-export function storageFiles(host: HostPlan): ImageFile[] {
+export async function storageFiles(host: HostPlan): Promise<ImageFile[]> {
+  const lowers = await imageForHost(host);
   const { zfs, lvm, realZvols } = host;
   const mark = (name: string) => ({ path: join(ON_HOST, name), content: "" });
   return [
-    ...lvmFiles(host, ON_HOST),
+    ...lvmFiles(host, lowers.at(-1) ?? lowers[0], ON_HOST),
     ...(zfs || lvm ? zfsFiles() : []),
     ...(lvm && !zfs ? [mark("no-rpool")] : []),
     ...(realZvols ? [mark("real-zvols")] : []),

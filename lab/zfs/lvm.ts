@@ -25,9 +25,9 @@ global { use_lvmpolld = 0 notify_dbus = 0 }
  * Moves the LVM programs of a host's root into its user-mode kernel, whose files are in `dir`. Without `lvm: true` they
  * get no devices, because they would otherwise work on those of the lab's machine. Throws E_LAB_IMAGE.
  */
-export function lvmFiles({ name, lvm, rootfs }: HostPlan, dir: string): ImageFile[] {
-  const programs = rootfs && join(rootfs, "usr/sbin");
-  const has = (program: string) => programs && existsSync(join(programs, program));
+export function lvmFiles({ name, lvm }: HostPlan, root: string, dir: string): ImageFile[] {
+  const programs = join(root, "usr/sbin");
+  const has = (program: string) => existsSync(join(programs, program));
   if (!lvm) {
     if (!has("lvm")) return [];
     return [
@@ -36,10 +36,10 @@ export function lvmFiles({ name, lvm, rootfs }: HostPlan, dir: string): ImageFil
       { path: "/usr/sbin/dmsetup", link: "/usr/bin/false" },
     ];
   }
-  if (!programs || !PROGRAMS.every(has)) {
+  if (!PROGRAMS.every(has)) {
     throw new UserError("E_LAB_IMAGE", `the root file system of ${name} has no LVM`, {
-      likely: "a host with `lvm: true` needs Proxmox's real programs, with lvm2 and thin-provisioning-tools",
-      fix: "name such a root with --rootfs DIR (docs/lab.md#real-proxmox-programs)",
+      likely: "a host with `lvm: true` needs the packages lvm2 and thin-provisioning-tools",
+      fix: "install them in the root that you give to --rootfs (docs/lab.md#real-proxmox-programs)",
     });
   }
   return [

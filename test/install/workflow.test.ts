@@ -3,9 +3,10 @@ import { mkdtemp, readFile, rm, writeFile } from "node:fs/promises";
 import { join } from "node:path";
 import { go } from "../../lab/go-build.ts";
 import { projectDir } from "../../lab/paths.ts";
-import { ensureShellcheck } from "../../lab/setup/shellcheck.ts";
+import { ensureShellcheck } from "../../lab/setup/linters.ts";
 
 const WORKFLOW = join(projectDir, ".github/workflows/release.yml");
+const SCHEDULED = join(projectDir, ".github/workflows/sample.yml");
 
 /** A module of its own pins the linter, so that its dependencies cannot change those of the lab's Tailscale. */
 async function actionlint(path: string) {
@@ -31,8 +32,12 @@ test("the release workflow passes actionlint, which also checks its shell script
   }
 }, 600_000);
 
-test("the workflow pins each action to a commit", async () => {
-  const actions = (await readFile(WORKFLOW, "utf8")).match(/uses: \S+/g) ?? [];
+test("the scheduled workflow passes it too", async () => {
+  expect(await actionlint(SCHEDULED)).toMatchObject({ exitCode: 0, stdout: "" });
+}, 600_000);
+
+test.each([WORKFLOW, SCHEDULED])("%s pins each action to a commit", async (path) => {
+  const actions = (await readFile(path, "utf8")).match(/uses: \S+/g) ?? [];
   expect(actions.length).toBeGreaterThan(0);
   expect(actions.filter((action) => !/@[0-9a-f]{40}$/.test(action))).toEqual([]);
 });

@@ -4,56 +4,50 @@ import { join } from "node:path";
 import { projectDir } from "../../lab/paths.ts";
 import { staysInMemory } from "../in-memory.ts";
 import { isInQuickCheck, MAIN_PATHS, SLOW } from "../quick-check.ts";
-import { IN_LAB, minutesFor, type Run, sampleOf, scheduleOf, testFiles } from "../sample.ts";
+import { IN_LAB, isInGate, type Run, SAMPLE_MINUTES, sampleOf, scheduleOf, testFiles } from "../sample.ts";
 import { inSlice, shortened } from "../slice.ts";
-
-const CI = { minutes: 26, ci: true };
-const LOCAL = { minutes: minutesFor(false, 0), ci: false };
 
 const files = testFiles(IN_LAB);
 const seeds = Array.from({ length: 1_000 }, (_, seed) => seed.toString(16));
-const inCi = seeds.map((seed) => sampleOf(files, seed, CI));
-const local = seeds.slice(0, 200).map((seed) => sampleOf(files, seed, LOCAL));
+const samples = seeds.map((seed) => sampleOf(files, seed, SAMPLE_MINUTES));
 
 const filesOf = (runs: readonly Run[]) => runs.map(({ file }) => file).sort();
 const minutesOf = (runs: readonly Run[]) => scheduleOf(runs).seconds / 60;
 const read = (path: string) => readFile(join(projectDir, path), "utf8");
 
-test(".ci/run draws the sample that these tests check", async () => {
+test(".ci/run runs the gate that these tests check", async () => {
   expect(await read(".ci/run")).toContain("\nnpm test -- --ci --fail-on-skip 2>&1");
 });
 
-test("CI runs every smoke scenario in full, whatever the seed and however short the time", () => {
-  const smoke = testFiles(["smoke"]).map((file) => ({ file }));
-  expect(smoke).not.toEqual([]);
-  for (const sample of [...inCi, sampleOf(files, "1", { ...CI, minutes: 1 })])
-    expect(sample).toEqual(expect.arrayContaining(smoke));
+test("the gate has the main scenario, the recordings and every smoke scenario, and takes 12 minutes at most", () => {
+  const gate = files.filter(isInGate);
+  expect(gate).toEqual([
+    "test/mock/recordings.test.ts",
+    "test/scenarios/up.test.ts",
+    ...testFiles(["smoke"]),
+  ]);
+  expect(gate).toContain("test/smoke/lvm-thin.test.ts");
+  expect(minutesOf(gate.map((file) => ({ file })))).toBeLessThanOrEqual(12);
 });
 
-test("given enough time, CI can draw every file that needs a lab", () => {
-  const drawn = new Set(filesOf(inCi.flat()));
-  expect(files.filter((file) => !drawn.has(file))).toEqual([]);
+test("a sample fits into its time", () => {
+  expect(Math.max(...samples.map(minutesOf))).toBeLessThanOrEqual(SAMPLE_MINUTES);
 });
 
-test("CI can draw every slice of a sliced file, and such a file does select its cases", async () => {
-  const sliced = new Set(filesOf(inCi.flat().filter(({ slice }) => slice)));
+test("a sample can draw every lab test that is not in the gate, and no other", () => {
+  const drawn = new Set(filesOf(samples.flat()));
+  expect(files.filter((file) => !drawn.has(file))).toEqual(files.filter(isInGate));
+});
+
+test("a sample can draw every slice of a sliced file, and such a file does select its cases", async () => {
+  const sliced = new Set(filesOf(samples.flat().filter(({ slice }) => slice)));
   expect(sliced).toContain("test/scenarios/faults-in-join.test.ts");
   for (const file of sliced) {
-    const runs = seeds.flatMap((seed) => sampleOf([file], seed, CI));
+    const runs = seeds.flatMap((seed) => sampleOf([file], seed, SAMPLE_MINUTES));
     const slices = [...new Set(runs.map(({ slice }) => slice))].sort();
     expect([file, slices]).toEqual([file, slices.map((_, index) => `${index + 1}/${slices.length}`)]);
     expect(await read(file)).toMatch(/\b(faultAtEveryChange|inSlice|slicedTests)\(/);
   }
-});
-
-test.each([9, 18, 22])("CI plans to end within 35 minutes if the lab tests begin after %d", (before) => {
-  const options = { minutes: minutesFor(true, before * 60_000), ci: true };
-  const planned = seeds.slice(0, 100).map((seed) => minutesOf(sampleOf(files, seed, options)));
-  expect(before + Math.max(...planned)).toBeLessThanOrEqual(35);
-});
-
-test("npm test forms one cluster in the lab, whatever the seed", () => {
-  for (const sample of local) expect(filesOf(sample)).toEqual(["test/scenarios/up.test.ts"]);
 });
 
 test("npm test has the static tests and the main paths, and its lists name existing files", () => {
@@ -64,24 +58,18 @@ test("npm test has the static tests and the main paths, and its lists name exist
   expect(isInQuickCheck("test/unit/sim/histories.test.ts")).toBe(false);
 });
 
-test("CI runs the main scenario and the recordings however short the time is", () => {
-  expect(filesOf(sampleOf(files, "1", { ...CI, minutes: 0.1 }))).toEqual([
-    "test/mock/recordings.test.ts",
-    "test/scenarios/up.test.ts",
-    ...testFiles(["smoke"]),
-  ]);
-});
-
 test("each file of a sample is scheduled once", () => {
-  for (const sample of inCi) {
+  for (const sample of samples) {
     const { alone, paired } = scheduleOf(sample);
     expect(filesOf([...alone, ...paired])).toEqual([...new Set(filesOf(sample))]);
   }
 });
 
 test("a seed repeats its sample, and another seed draws other files", () => {
-  expect(inCi[7]).toEqual(sampleOf(files, "7", CI));
-  expect(filesOf(sampleOf(files, "7", CI))).not.toEqual(filesOf(sampleOf(files, "8", CI)));
+  expect(samples[7]).toEqual(sampleOf(files, "7", SAMPLE_MINUTES));
+  expect(filesOf(sampleOf(files, "7", SAMPLE_MINUTES))).not.toEqual(
+    filesOf(sampleOf(files, "8", SAMPLE_MINUTES)),
+  );
 });
 
 test("the slices of a series together have each case once, and no slice means all cases", () => {

@@ -2,9 +2,11 @@ import { PveError } from "../errors.ts";
 import type { PveNode } from "../node/pve-node.ts";
 import { assertQuorate } from "../node/quorum.ts";
 import type { Params } from "../params/verify.ts";
+import { hasLvm } from "../storage/thin-pool.ts";
+import { activateVolumes } from "../storage/volumes.ts";
 import type { TaskOutput } from "../tasks/task.ts";
 import { assertBridges, createCards, hasGuestNetwork } from "./cards.ts";
-import { bootDrive } from "./drives.ts";
+import { bootDrive, drivesOf } from "./drives.ts";
 import { askHypervisor } from "./hypervisor.ts";
 import { callPerl, hasPerl } from "./perl.ts";
 import { killProcess, markPaused, runningVm, startProcess } from "./running.ts";
@@ -24,7 +26,11 @@ export async function startVm(node: PveNode, params: Params, _output: TaskOutput
     const started = withPending(config);
     if (started !== config) await writeVm(node, vmid, started);
     await assertBridges(node, started.current);
-    const pid = await startProcess(node, vmid, bootDrive(started.current)?.[1].file);
+    const devices = await activateVolumes(
+      node,
+      drivesOf(started.current).map(([, { file }]) => file),
+    );
+    const pid = await startProcess(node, vmid, { volume: bootDrive(started.current)?.[1].file, devices });
     if (await hasGuestNetwork(node)) await createCards(vmid, pid, started.current);
   });
 }
@@ -51,7 +57,7 @@ export async function shutdownVm(node: PveNode, params: Params, output: TaskOutp
     if (!params.skiplock) assertUnlocked(await loadVm(node, vmid));
     // A VM with nothing behind has nobody who hears the button: that is no error of its own.
     await askHypervisor(node, { do: "powerdown", vmid });
-    if (await hasGuestNetwork(node)) await killProcess(node, vmid);
+    if ((await hasGuestNetwork(node)) || (await hasLvm(node))) await killProcess(node, vmid);
     const deadline = Date.now() + Number(params.timeout ?? 60) * 1_000;
     while ((await runningVm(node, vmid)) && Date.now() < deadline) await Bun.sleep(200);
     if (await runningVm(node, vmid)) {

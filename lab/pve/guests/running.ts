@@ -1,5 +1,5 @@
 import { spawn } from "node:child_process";
-import { readFile, rm } from "node:fs/promises";
+import { open, readFile, rm } from "node:fs/promises";
 import { runOk } from "../../../scripts/run-ok.ts";
 import { run, waitFor } from "../../../src/host/run.ts";
 import { PveError } from "../errors.ts";
@@ -35,16 +35,31 @@ export async function runningVm(node: PveNode, vmid: number): Promise<RunningVm 
   };
 }
 
+interface Start {
+  /** The volume from which it boots. */
+  readonly volume?: string | undefined;
+  /** The node from which it migrates. */
+  readonly source?: string | undefined;
+  /** Real block devices, which it keeps open as QEMU does. */
+  readonly devices?: readonly string[];
+}
+
+/** Only a VM with real devices has QEMU's `-pidfile`, by which tailmox recognizes its process before a snapshot. */
+function idleLine(vmid: number, devices: readonly string[]): [string, ...string[]] {
+  return devices.length > 0
+    ? ["perl", "-e", "sleep", "--", "-pidfile", pidFile(vmid)]
+    : ["sleep", "infinity"];
+}
+
 /**
  * Switches a VM on. With the lab's hypervisor the process is its line to the machine, which lives and dies with it;
  * on a host with bridges it holds the VM's network namespace; else, and for a VM whose disk holds nothing, nothing is
- * behind it. `source` is the node from which it migrates. Returns the process ID. Throws what the hypervisor complains of.
+ * behind it. Returns the process ID. Throws what the hypervisor complains of.
  */
 export async function startProcess(
   node: PveNode,
   vmid: number,
-  volume: string | undefined,
-  source?: string,
+  { volume, source, devices = [] }: Start,
 ): Promise<number> {
   await removeScope(vmid);
   await makeFolder(node, "/run/qemu-server");
@@ -52,14 +67,16 @@ export async function startProcess(
   const machine = volume !== undefined && hasHypervisor(node) ? lineTo(node, vmid, volume) : undefined;
   const line =
     machine ?? ((await hasGuestNetwork(node)) ? await guestCommand(node, vmid, source) : undefined);
-  const [file, ...args] = line ?? ["sleep", "infinity"];
+  const [file, ...args] = line ?? idleLine(vmid, devices);
+  const opened = await Promise.all(devices.map((device) => open(device, "r+")));
   const child = spawn(file, args, {
     argv0: KVM,
     detached: true,
     cwd: "/",
-    stdio: ["ignore", line ? "pipe" : "ignore", "ignore"],
+    stdio: ["ignore", line ? "pipe" : "ignore", "ignore", ...opened.map(({ fd }) => fd)],
   });
   await new Promise<void>((resolve, reject) => child.once("spawn", resolve).once("error", reject));
+  await Promise.all(opened.map((device) => device.close()));
   child.unref();
   if (child.stdout) {
     const answer = await firstLine(child.stdout);

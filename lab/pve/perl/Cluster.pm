@@ -15,6 +15,9 @@ sub check_cfs_quorum {
   die "cluster not ready - no quorum?\n";
 }
 
+# The mock has no cache to refresh.
+sub cfs_update { return }
+
 sub cfs_read_file {
   my ($name) = @_;
   return PVE::AbstractConfig::from_text(PVE::Tools::file_get_contents("$mount/$name"));

@@ -16,4 +16,7 @@ sub lock_config {
   return $result;
 }
 
+# No VM of the mock has an agent that could freeze it.
+sub __snapshot_check_freeze_needed { return (1, 0) }
+
 1;

@@ -4,6 +4,7 @@ package PVE::QemuServer;
 use strict;
 use warnings;
 use PVE::QemuConfig;
+use PVE::QemuServer::Monitor;
 
 sub check_running {
   my ($vmid, $nocheck) = @_;

@@ -90,7 +90,7 @@ export async function receiveVm(node: PveNode, vmid: number, source: string, sta
   const settings = await incomingSettings(node, vmid, source);
   if (stage === "start") {
     await assertBridges(node, settings);
-    await startProcess(node, vmid, undefined, source);
+    await startProcess(node, vmid, { source });
     return;
   }
   const running = await runningVm(node, vmid);

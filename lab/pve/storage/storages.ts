@@ -7,6 +7,7 @@ import { at, type PveNode } from "../node/pve-node.ts";
 import type { Params } from "../params/verify.ts";
 import { mountpointOf } from "./datasets.ts";
 import { parseSize } from "./sizes.ts";
+import { realThinPool } from "./thin-pool.ts";
 import type { StorageEntry } from "./volume-files.ts";
 import { poolUse } from "./volume-files.ts";
 
@@ -106,6 +107,8 @@ export function isPlayed(entry: StorageEntry): boolean {
  */
 export async function spaceOf(node: PveNode, entry: StorageEntry): Promise<Space | undefined> {
   if (!isPlayed(entry)) return undefined;
+  const pool = await realThinPool(node, entry.storage);
+  if (pool) return await pool.space();
   const used = await poolUse(node, entry);
   const asked = parseSize((await readText(node, poolSizeFile(entry.storage)))?.trim() ?? "", "G");
   const disk = entry.path ? await statfs(at(node, `/${entry.path}`)).catch(() => undefined) : undefined;

@@ -4,6 +4,7 @@ import { PveError } from "../errors.ts";
 import { makeFolder, readText } from "../node/files.ts";
 import { withFileLock } from "../node/locks.ts";
 import { at, type PveNode } from "../node/pve-node.ts";
+import { realThinPool } from "./thin-pool.ts";
 
 /** A section of storage.cfg: its keys as written. */
 export type StorageEntry = Readonly<Record<string, string>> & {
@@ -26,7 +27,7 @@ const volume = z.object({
   /** Oldest first; `held` are bytes that a snapshot keeps from others. */
   snapshots: z.array(z.object({ name: z.string(), held: z.number() })),
 });
-/** A volume as the mock remembers it: there is no LVM below, and ZFS only as datasets.ts says. */
+/** A volume as the mock remembers it: ZFS is below it only as datasets.ts says. Real LVM has its own list. */
 export type Volume = z.infer<typeof volume>;
 
 /** Where a volume is named: `local-zfs:base-9000-disk-0/vm-101-disk-0`. */
@@ -43,6 +44,8 @@ export function parseVolid(volid: string): VolumeId {
 
 /** The volumes of a storage, by name. */
 export async function listVolumes(node: PveNode, storage: string): Promise<Volume[]> {
+  const pool = await realThinPool(node, storage);
+  if (pool) return await pool.volumes();
   const files = await readdir(at(node, folder(storage))).catch(() => []);
   const names = files.filter((file) => file.endsWith(".json")).sort();
   const found = await Promise.all(names.map((file) => readVolume(node, storage, file.slice(0, -5))));
@@ -51,6 +54,8 @@ export async function listVolumes(node: PveNode, storage: string): Promise<Volum
 
 export async function findVolume(node: PveNode, volid: string): Promise<Volume | undefined> {
   const { storage, name } = parseVolid(volid);
+  const pool = await realThinPool(node, storage);
+  if (pool) return (await pool.volumes()).find((each) => each.name === name);
   return await readVolume(node, storage, name);
 }
 
@@ -62,6 +67,7 @@ export async function mustFindVolume(node: PveNode, volid: string): Promise<Volu
 
 /** Remembers a volume, so that a power cut right after it forgets nothing: neither LVM nor ZFS would. */
 export async function writeVolume(node: PveNode, storage: string, value: Volume): Promise<void> {
+  await assertHasRecords(node, storage);
   await makeFolder(node, folder(storage));
   const path = at(node, file(storage, value.name));
   await writeFile(`${path}.new`, `${JSON.stringify(value)}\n`);
@@ -100,8 +106,16 @@ function takes(entry: StorageEntry, each: Volume): number {
 
 /** Gives a volume another name and owner, in one go. */
 export async function renameRecord(node: PveNode, storage: string, from: string, to: string): Promise<void> {
+  await assertHasRecords(node, storage);
   await rename(at(node, file(storage, from)), at(node, file(storage, to)));
   await sync(at(node, folder(storage)));
+}
+
+async function assertHasRecords(node: PveNode, storage: string): Promise<void> {
+  if (await realThinPool(node, storage))
+    throw new PveError(
+      `on the real thin pool of '${storage}', the mock only creates, lists and frees volumes`,
+    );
 }
 
 /** Its file's name says what it is called, and whose it is: a renamed volume's text is still the old one. */

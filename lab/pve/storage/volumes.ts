@@ -6,6 +6,7 @@ import { at, type PveNode } from "../node/pve-node.ts";
 import { copyContent, freeContent, renameContent } from "./content.ts";
 import { onDataset } from "./datasets.ts";
 import { mustFindStorage, spaceOf } from "./storages.ts";
+import { realThinPool } from "./thin-pool.ts";
 import type { StorageEntry } from "./volume-files.ts";
 import {
   forgetVolume,
@@ -40,6 +41,8 @@ export async function allocate(node: PveNode, storage: string, asked: NewVolume)
       throw new PveError(`illegal name '${name}' - should be 'vm-${asked.vmid}-*'`);
     }
     const made = newVolume(name, asked.vmid, format, asked.size);
+    const pool = await realThinPool(node, storage);
+    if (pool) return await pool.create(made).then(() => volidOf(entry, made));
     await assertRoom(node, entry, made);
     return await keep(node, entry, made);
   });
@@ -147,6 +150,8 @@ export async function freeVolume(node: PveNode, volid: string): Promise<void> {
   const entry = await mustFindStorage(node, storage);
   await withStorageLock(node, storage, async () => {
     const old = await mustFindVolume(node, volid);
+    const pool = await realThinPool(node, storage);
+    if (pool) return await pool.remove(name);
     const clone = (await listVolumes(node, storage)).find(({ base }) => base === name);
     if (clone) throw new PveError(`base volume '${name}' is still in use (use by '${clone.name}')`);
     if (entry.type === "dir") await rm(at(node, volumePath(entry, old)), { force: true });
@@ -154,6 +159,16 @@ export async function freeVolume(node: PveNode, volid: string): Promise<void> {
     await forgetVolume(node, { storage, name });
     await freeContent(node, volid);
   });
+}
+
+/** Returns the devices of those among the volumes that are on real LVM. Throws if one of those is missing. */
+export async function activateVolumes(node: PveNode, volids: readonly string[]): Promise<string[]> {
+  const devices = [];
+  for (const { storage, name } of volids.map(parseVolid)) {
+    const pool = await realThinPool(node, storage);
+    if (pool) devices.push(await pool.activate(name));
+  }
+  return devices;
 }
 
 /** A volume's id: on a directory with the VM's folder, and a clone's with its base. */
