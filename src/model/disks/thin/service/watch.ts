@@ -50,7 +50,10 @@ const REPORTED_MS = 86_400_000;
 const LASTING_MS = { suspended: 50_000, blocked: 50_000, reserved: 30 * 60_000 };
 
 export class PoolWatcher {
-  private readonly samples = new Map<string, { readonly atMs: number; readonly share: number }>();
+  private readonly samples = new Map<
+    string,
+    { readonly atMs: number; readonly share: number; readonly isFast: boolean }
+  >();
   /** The pools that have nothing more to give, for as long as their volumes stay the same. */
   private readonly exhausted = new Map<
     string,
@@ -81,14 +84,16 @@ export class PoolWatcher {
     for (const pool of await readPoolStatus(this.cluster.here)) {
       const [id, share, atMs] = [lvPath(pool), fullness(pool), clock.monotonic()];
       const last = this.samples.get(id);
-      this.samples.set(id, { atMs, share });
       const racesBy = (grown: number) =>
         last !== undefined && share + (grown * LEAD_MS) / (atMs - last.atMs) >= 1;
       const grown = share - (last?.share ?? share);
       // A failback may fill the pool quickly and beyond the level of syncs, but stops at a limit of its own.
-      const isRacing =
+      const isFast =
         racesBy(grown) &&
         racesBy(grown - (await claimedByCommands(this.cluster.here, pool)) / pool.sizeBytes);
+      this.samples.set(id, { atMs, share, isFast });
+      // A transfer that has just ended has no claim any more, so the growth has to go on.
+      const isRacing = isFast && last?.isFast === true;
       const isShort = shortageOf(poolOfStatus(pool), { purpose: isRacing ? "guests" : "emergency" });
       const spent = this.exhausted.get(id);
       if (pool.isDamaged || (spent?.transactionId === pool.transactionId && atMs < spent.untilMs)) continue;

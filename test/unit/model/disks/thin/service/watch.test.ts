@@ -58,6 +58,17 @@ test("without /etc/pve, a guest that overwrites 1 GB a second does not fill the 
     }
   }));
 
+test("a transfer that has filled the pool quickly, and has ended, is not taken for a guest", () =>
+  withReplica({}, async (sim) => {
+    fillThinPool(sim.node("pve1"), { data: 0.8 });
+    await sim.wait(3 * MINUTE);
+    const before = ours(sim, "pve1");
+    fillThinPool(sim.node("pve1"), { data: 0.935 });
+    await sim.wait(3 * MINUTE);
+    expect(ours(sim, "pve1")).toEqual(before);
+    expect((await whats(sim)).join()).not.toContain("deleted");
+  }));
+
 test("a snapshot that is being sent is given up too, but never saved data or the owner's snapshots", () =>
   withReplica({ schedule: "*/1" }, async (sim) => {
     const node = sim.node("pve1");
