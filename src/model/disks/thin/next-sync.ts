@@ -3,7 +3,7 @@
 import type { PveNode } from "../../../pve/nodes.ts";
 import { freedBy } from "../../../storage/thin/freed.ts";
 import type { Lv } from "../../../storage/thin/list.ts";
-import { isDamaged } from "./basis.ts";
+import { disksIn, isDamaged } from "./basis.ts";
 import { isAmong } from "./layout.ts";
 import { type Side, sideOf } from "./pair.ts";
 import type { ThinNode } from "./pools.ts";
@@ -37,13 +37,19 @@ export async function measureNextSyncs(
       });
       const points = target.versions.filter(({ kind }) => kind === "point");
       const [least, most] = [kept.ask(lvOf(lv), []), kept.ask(lvOf(lv), copiesOf(points, volume))];
-      return { volume, unsent, least, most };
+      // The next sync continues an unfinished copy, or deletes it.
+      const arrived = disksIn(there).flatMap((one) =>
+        one.isPartial && one.volume === volume ? kept.ask(lvOf(one.lv), []) : [],
+      );
+      return { volume, unsent, arrived, least, most };
     });
   });
   await Promise.all([sent.read(), kept.read()]);
   return new Map(
-    disks.map(({ volume, unsent, least, most }) => {
-      const bytes = unsent.length > 0 ? Math.min(...unsent.map((one) => one.bytes)) : undefined;
+    disks.map(({ volume, unsent, arrived, least, most }) => {
+      const left =
+        Math.min(...unsent.map((one) => one.bytes)) - arrived.reduce((sum, one) => sum + one.bytes, 0);
+      const bytes = unsent.length > 0 ? Math.max(0, left) : undefined;
       return [volume, { bytes, freed: { least: least.bytes, most: most.bytes } }];
     }),
   );

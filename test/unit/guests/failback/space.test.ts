@@ -2,6 +2,8 @@ import { expect, test } from "bun:test";
 import { failedWrites, livedInPair, overwrite, passDays, peakFill } from "../../../sim/churn.ts";
 import { untilIdle } from "../../../sim/days.ts";
 import type { Simulator } from "../../../sim/simulator.ts";
+import { usageOf } from "../../../sim/thin-pools.ts";
+import { limitUplinks } from "../../../sim/uplink.ts";
 import { failover } from "../failover/on-simulator.ts";
 import { follow, wayOn } from "../follow-advice.ts";
 import { dataOf } from "../restore/with-points.ts";
@@ -65,3 +67,23 @@ for (const storage of ["thin", "zfs"] as const) {
     SLOW,
   );
 }
+
+test(
+  "thin: a failback that was cut off does not count what has arrived twice",
+  () =>
+    livedInPair({ storage: "thin", guests: [98e9] }, async (sim) => {
+      const data = await awayAndBack(sim, 0.28, ["100"]);
+      limitUplinks(sim, 1_000);
+      const first = sim.run("pve2", failback()).catch(() => undefined);
+      while (usageOf(sim.node("pve1")).data < 0.85) await sim.wait(5_000);
+      await sim.crash("pve1");
+      await first;
+      await sim.boot("pve1");
+      await sim.wait(30_000);
+
+      expect((await sim.run("pve2", failback())).left).toEqual([]);
+
+      expectHome(sim, data, ["100"]);
+    }),
+  SLOW,
+);
