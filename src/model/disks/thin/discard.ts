@@ -5,7 +5,7 @@ import type { PveNode } from "../../../pve/nodes.ts";
 import { freedBy } from "../../../storage/thin/freed.ts";
 import type { Lv } from "../../../storage/thin/list.ts";
 import { removeLvs, snapshotLvs } from "../../../storage/thin/lvm.ts";
-import { isThin, shownName } from "../../../storage/volume-names.ts";
+import { isThin, RESTORING_PREFIX, shownName } from "../../../storage/volume-names.ts";
 import type { Cluster } from "../../cluster.ts";
 import { readFailovers } from "../../records/failover-file.ts";
 import { nameOf } from "../../records/failovers.ts";
@@ -14,7 +14,7 @@ import type { SpaceNeed } from "../../storages/space.ts";
 import type { SwitchNeeds } from "../driver.ts";
 import { assertClosed } from "./clones.ts";
 import { findSnapshot, versionDisksIn } from "./inventory.ts";
-import { versionsIn } from "./layout.ts";
+import { PARTIAL_PREFIX, partialName, versionsIn } from "./layout.ts";
 import { familyOf, meter } from "./next-sync.ts";
 import { readThin, type ThinNode } from "./pools.ts";
 import { deleteVersion, lvOf, type StoredVersion, storeOf } from "./store.ts";
@@ -64,7 +64,16 @@ export async function switchNeeds(cluster: Cluster, change: DataSwitch): Promise
     arriving.push({ dataset: volume, bytes: Math.min(...[whole, ...deltas].map(({ bytes }) => bytes)) });
   }
   const taken = change.disks.map(({ volume }) => ({ dataset: volume, bytes: 0 }));
-  return { arriving, isIncomplete, taken: [...taken, ...(await freedNeeds(node, thin, change, doomed))] };
+  const gone = [...doomed, ...unfinishedCopies(thin, change)];
+  return { arriving, isIncomplete, taken: [...taken, ...(await freedNeeds(node, thin, change, gone))] };
+}
+
+/** What an interrupted run has brought is either continued or deleted. */
+function unfinishedCopies({ volumes }: ThinNode, { guest, disks }: DataSwitch): Lv[] {
+  const clones = `${PARTIAL_PREFIX}${RESTORING_PREFIX}${guest}-`;
+  return [...volumes].flatMap(([name, lv]) =>
+    lv.name.startsWith(clones) || disks.some(({ saved }) => partialName(saved) === name) ? lv : [],
+  );
 }
 
 async function readSaved(node: PveNode, name: string) {

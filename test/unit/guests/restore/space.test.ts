@@ -3,6 +3,7 @@ import { readSwitches } from "../../../../src/model/records/switches.ts";
 import { fillOfPool, livedInPair, overwrite, passDays } from "../../../sim/churn.ts";
 import { killAtSomeChanges, type Simulator } from "../../../sim/simulator.ts";
 import { lvsOn } from "../../../sim/thin-pools.ts";
+import { limitUplinks } from "../../../sim/uplink.ts";
 import { failover, records } from "../failover/on-simulator.ts";
 import { follow, refusalOf, wayOn } from "../follow-advice.ts";
 import { byHand, dataOf, pointsOf, restoring } from "./with-points.ts";
@@ -48,6 +49,33 @@ test(
       await byHand(sim, "destroy", "900");
       await follow(sim, wayOn(fix, /instead of saving it/));
       await expectClean(sim, clean);
+    }),
+  SLOW,
+);
+
+test(
+  "thin: a restore that was cut off does not count what has arrived twice",
+  () =>
+    livedInPair({ storage: "thin", guests: [50e9], poolBytes: [120e9, 400e9] }, async (sim) => {
+      const { point, clean } = await encrypt(sim, 1);
+      const node = sim.node("pve1");
+      await sim.exec(node, node.system, [
+        "lvremove",
+        "-f",
+        ...lvsOn(node).filter((one) => one.includes("/tmx_")),
+      ]);
+      limitUplinks(sim, 1_000);
+      const first = sim.run("pve1", restoring(point)).catch(() => undefined);
+      for (let step = 0; step < 200 && fillOfPool(sim, "pve1") < 0.7; step++) await sim.wait(5_000);
+      await sim.crash("pve1");
+      await first;
+      await sim.boot("pve1");
+      await sim.wait(30_000);
+      expect(lvsOn(node).join()).toContain("tmxpart_");
+
+      await sim.run("pve1", restoring(point));
+
+      expect(dataOf(sim)).toEqual(clean);
     }),
   SLOW,
 );
