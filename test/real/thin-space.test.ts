@@ -51,6 +51,7 @@ describeLab("a VM in real thin pools that are 70 % full", () => {
     await pools.tailmox("pve1", "config unset test-failover");
     await pools.until("pve2", "lvs -o name | grep -q kept-100");
 
+    await pools.until("pve1", "grep -q 'had different data' /root/told");
     expect(await pools.digests("pve2", SAVED)).toEqual([good]);
     expect(await pools.digests("pve2", POINTS)).toEqual(expect.arrayContaining(points.slice(-3)));
     const [, , goBack] = (await finding("copies-differ"))?.fix.match(/(?<=tailmox )restore [^.;]+/g) ?? [];
@@ -92,6 +93,8 @@ describeLab("a VM in real thin pools that are 70 % full", () => {
     const files = await pools.sh("pve1", "tar -tf /root/tailmox-100-*/*.tar.zst");
     expect(files.match(/\w+\.txt/g)).toEqual(["unreplicated.txt"]);
     expect(await pools.volumes("pve1", SAVED)).toEqual([]);
+    // The restore points from before the failover share that data, and give way to the next one.
+    await pools.nextDay();
     expect(before.now - (await pools.fill("pve1")).now).toBeGreaterThan(0.15);
   });
 });

@@ -9,7 +9,7 @@ import { refusal } from "../../model/disks/driver.ts";
 import { hasIndependentSnapshots, removalOf } from "../../model/disks/names.ts";
 import { type FailoverRecord, isWholeDisk } from "../../model/records/failovers.ts";
 import { describePoint } from "../../model/versions/choose.ts";
-import { readCosts } from "../../model/versions/cost.ts";
+import { readCosts, readSavedSpace } from "../../model/versions/cost.ts";
 import type { DiskVersion, Version, Versions } from "../../model/versions/version.ts";
 import { type GuestSetup, readSetup } from "../../pve/guests/guest.ts";
 import { isSaved } from "../../storage/volume-names.ts";
@@ -60,13 +60,13 @@ export async function planDelete(
   const kept =
     keepFiles === undefined ? undefined : planKeepFiles(cluster, point, saved, keepFiles, archives);
   const { steps } = await planDeletion(cluster, saved);
-  const freed = (await readCosts(cluster, found, [point])).freed.get(point);
+  const gain = await formatGain(cluster, found, point);
   return {
     title,
     steps: [...(kept ? [kept.step] : []), ...steps],
     losses: [
       ...(kept?.remarks ?? []),
-      `!! This permanently destroys ${describeSaved(point, saved)}${freed === undefined ? "" : `, and frees ${size(freed)}`}.`,
+      `!! This permanently destroys ${describeSaved(point, saved)}${gain}.`,
       ...(inside.length > 0
         ? [
             `!! These points are a part of it, and are destroyed too: ${inside.map(({ name }) => name).join(", ")}.`,
@@ -209,4 +209,20 @@ function deleteStep(
       return "deleted";
     },
   };
+}
+
+/** Restore points from before the guest's changes may share all of the saved data, which then frees nothing at first. */
+async function formatGain(cluster: Cluster, found: Versions, point: DiskVersion): Promise<string> {
+  const freed = (await readCosts(cluster, found, [point])).freed.get(point);
+  if (freed === undefined) return "";
+  const nodes = [...found.nodes.keys()];
+  const pools = await Promise.all(
+    nodes.map((node) => readSavedSpace(cluster, found, node, []).catch(() => [])),
+  );
+  const own = pools.flat().flatMap(({ saved }) => saved.filter((one) => one.point === point.name));
+  const later = own.reduce((sum, { keptBytes }) => sum + keptBytes, 0);
+  const now = `, and frees ${size(freed)}`;
+  return later > 1.1 * freed
+    ? `${now} now, and ${size(later)} when older restore points have given way`
+    : now;
 }

@@ -171,3 +171,21 @@ test.each([
   const pool = { totalBytes: 100 * GB, freeBytes: (100 - used) * GB };
   expect(isSavedDataCostly(pool, { bytes: saved * GB, isGrowing, wasCostly })).toBe(expected);
 });
+
+test(
+  "on thin, the plan that deletes saved data also counts what restore points still share with it",
+  () =>
+    livedInPair({ storage: "thin", guests: [50 * GB] }, async (sim) => {
+      await passDays(sim, 1);
+      sim.write("100");
+      await sim.run("pve1", restoring("replica"));
+      overwrite(sim, "100", 0.2);
+      await passDays(sim, 0.25);
+      const saved = (await listed(sim)).points.find(({ name }) => name.startsWith("saved-"));
+      await sim.run("pve1", restoring(saved?.name, { action: "delete" }));
+      expect(sim.output.join(" ")).toMatch(
+        /frees [\d.]+ [kM]B now, and (9\.\d|10) GB when older restore points/,
+      );
+    }),
+  240_000,
+);
