@@ -14,6 +14,7 @@ const DISKS = ["vm-100-disk-0", "vm-100-disk-1"];
 const DATA_BYTES = 16 * 2 ** 20;
 /** The hosts report the kernel of the lab's machine. */
 const REPLICATE = "replicate 100 pve2 --accept-risk thin-kernel";
+const RUNS = "jq '.targets[].runs // 0' /var/lib/tailmox/replication/100.json";
 
 /**
  * One node has the LVM and the thin tools of Debian 13, and the other those of Debian 12. Each test continues where the
@@ -77,10 +78,11 @@ describeLab("two default hosts with real LVM-thin survive a power cut", () => {
   test("the next sync sends only the changes, and carries a discard at the end of the data", async () => {
     await sh("pve1", `blkdiscard -f -o 8M -l 1M /dev/pve/${DISKS[1]}`);
     replicated = await write("pve1", 2, 1);
-    const before = await receivedBy("pve2");
+    const [before, runs] = [await receivedBy("pve2"), Number(await sh("pve1", RUNS))];
 
     await succeeds(lab, "pve1", REPLICATE);
 
+    await until("pve1", `[ $(${RUNS}) -gt ${runs} ]`);
     expect((await receivedBy("pve2")) - before).toBeWithin(2 * 2 ** 20, DATA_BYTES / 2);
     expect(await checksumsOfKept("pve2", /_sync-/)).toEqual(replicated);
   });
