@@ -73,7 +73,7 @@ export function disksOn(node: SimNode, id: string): Volume[] {
 
 export const ACTIVE_TASKS = "/var/log/pve/tasks/active";
 const hex = (seconds: number) => seconds.toString(16).toUpperCase().padStart(8, "0");
-const upidOf = (node: SimNode, type: string, id: string, started: number) =>
+export const upidOf = (node: SimNode, type: string, id: string, started: number) =>
   `UPID:${node.name}:1:1:${hex(started)}:${type}:${id}:root@pam:`;
 
 export function recordTask(node: SimNode, type: string, id: string, started: number, status = "OK"): void {

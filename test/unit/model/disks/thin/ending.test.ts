@@ -5,17 +5,18 @@ import type { Cluster } from "../../../../../src/model/cluster.ts";
 import type { Discarded } from "../../../../../src/model/disks/replicas.ts";
 import { HOLD_TAG } from "../../../../../src/model/disks/thin/layout.ts";
 import { discardSync, planRemoval, renumber } from "../../../../../src/model/disks/thin/remove.ts";
-import { advanceSync } from "../../../../../src/model/disks/thin/replicas.ts";
-import { fateOf } from "../../../../../src/model/disks/thin/service/follow.ts";
+import { advanceSync, readReplica } from "../../../../../src/model/disks/thin/replicas.ts";
+import { fateOf, forgetRuns } from "../../../../../src/model/disks/thin/service/follow.ts";
 import { assertNoThinJobs } from "../../../../../src/model/disks/thin/service/removal.ts";
-import type { InitialSync } from "../../../../../src/model/records/initial-syncs.ts";
+import { type InitialSync, QUEUE_FILE } from "../../../../../src/model/records/initial-syncs.ts";
 import { GUEST_COPIES } from "../../../../../src/model/records/protection.ts";
 import { editConfig } from "../../../../sim/programs/guest-tasks.ts";
+import { moveConfig } from "../../../../sim/programs/guests.ts";
 import { type Simulator, simulate } from "../../../../sim/simulator.ts";
 import { createLv, fillThinPool, renameLv, snapshotLv, thinPoolOn } from "../../../../sim/thin-pools.ts";
 import { errorOf, failing } from "../../../guests/failover/on-simulator.ts";
 import { replicate } from "../../../guests/replication/simulated.ts";
-import { add, drop, it, namesOn, sync, THIN, tag, takePoint, versionsOn } from "./syncing.ts";
+import { add, drop, it, listTask, namesOn, open, sync, THIN, tag, takePoint, versionsOn } from "./syncing.ts";
 
 type Change = [what: string, change: (sim: Simulator) => unknown];
 const ID = { guest: "100", target: "pve2" };
@@ -166,4 +167,44 @@ it("the watch deletes nothing in a pool whose metadata is exhausted, and reads n
   Object.assign(thinPoolOn(sim.node("pve2")), { fault: "failed", snapshotCount: 13e6 });
   await sim.wait(180_000);
   expect(sim.logged(/lvremove|counters\.pl/)).toEqual([]);
+});
+
+test.each<[string, number, (sim: Simulator) => unknown]>([
+  ["nothing needs them", 0, () => undefined],
+  ["Proxmox is migrating the guest", 2, (sim) => listTask(sim, "pve1", "qmigrate", true)],
+  [
+    "an initial sync is queued",
+    2,
+    (sim) =>
+      sim
+        .node("pve1")
+        .write(QUEUE_FILE, JSON.stringify({ schemaVersion: 1, writtenMs: 0, copies: [queued()] })),
+  ],
+  [
+    "the guest's new node is fetching them",
+    2,
+    (sim) => {
+      drop(sim, "pve1", /^vm-/);
+      moveConfig(sim.node("pve3"), "100", "pve3");
+      listTask(sim, "pve1", "qmigrate");
+      open(sim, "pve1", /^tmx.*disk-1/);
+    },
+  ],
+])("of the snapshots without a job, if %s, %i stay", (_, count, change) =>
+  simulate(THIN, async (sim) => {
+    await add(sim, { running: false, replicas: [] });
+    await sim.run("pve1", sync());
+    change(sim);
+    await sim.run("pve1", async (cluster) => forgetRuns(await cluster.config(), ID));
+    expect(namesOn(sim, "pve1")).toHaveLength(count);
+  }),
+);
+
+it("a guest that is locked cannot be seeded", async (sim) => {
+  await add(sim, { replicas: [] });
+  editConfig(sim.node("pve1"), "100", { lock: "backup" });
+  const seeding = sim.run("pve1", async (cluster) =>
+    (await readReplica(cluster, await cluster.config(), ID)).beginSeed(),
+  );
+  expect(await errorOf(seeding)).toMatchObject({ code: "E_COPY_GUEST" });
 });

@@ -76,6 +76,13 @@ cases(
   (sim) => sim.run("pve1", supersededOn),
 );
 
+it("a node's replica of another node's guest is not superseded by disks that are left there", async (sim) => {
+  await add(sim, { running: false });
+  for (const [disk, path] of namesOn(sim, "pve2").entries())
+    snapshotLv(sim.node("pve2"), path, `pve/vm-100-disk-${disk}`);
+  expect(await sim.run("pve2", supersededOn)).toEqual([]);
+});
+
 const withPoints = (then: (sim: Simulator) => unknown) => async (sim: Simulator) => {
   for (const time of ["0100", "0200"]) await takePoint(sim, time);
   then(sim);

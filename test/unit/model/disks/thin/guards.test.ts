@@ -2,11 +2,20 @@
 
 import { expect, test } from "bun:test";
 import { DAMAGED_TAG, HOLD_TAG } from "../../../../../src/model/disks/thin/layout.ts";
+import { makeRoom } from "../../../../../src/model/disks/thin/room.ts";
 import { syncOnce } from "../../../../../src/model/disks/thin/run.ts";
 import { saveConfig } from "../../../../../src/model/records/saved-configs.ts";
 import { editConfig } from "../../../../sim/programs/guest-tasks.ts";
 import { type Simulator, simulate } from "../../../../sim/simulator.ts";
-import { createLv, fillThinPool, lvOn, removeLv, snapshotLv } from "../../../../sim/thin-pools.ts";
+import {
+  createLv,
+  fillThinPool,
+  lvOn,
+  removeLv,
+  snapshotLv,
+  thinPoolOn,
+} from "../../../../sim/thin-pools.ts";
+import { largeWrite } from "../../../../sim/world.ts";
 import { before, errorOf, failing, records } from "../../../guests/failover/on-simulator.ts";
 import { reassign } from "../../../guests/replication/simulated.ts";
 import {
@@ -262,4 +271,31 @@ it("a point is taken once, and none while the guest is locked or has no configur
   expect(await takePoint(sim, "0100")).toEqual(first);
   editConfig(sim.node("pve1"), "100", { lock: "backup" });
   expect([await takePoint(sim, "0200"), pointsOn(sim, "pve1")]).toEqual(["busy", ["0100"]]);
+});
+
+it("a point with a disk that is now skipped stays on its node", async (sim) => {
+  await add(sim);
+  await takePoint(sim, "0100");
+  editConfig(sim.node("pve1"), "100", { scsi1: "local-lvm:vm-100-disk-1,size=1G,replicate=0" });
+  await sim.runJob(JOB);
+  expect([pointsOn(sim, "pve1"), pointsOn(sim, "pve2")]).toEqual([["0100"], []]);
+});
+
+it("a sync fails if the points that it has deleted have freed nothing", async (sim) => {
+  await add(sim);
+  await takePoint(sim, "0100");
+  await sim.runJob(JOB);
+  const node = sim.node("pve2");
+  lvOn(node, namesOn(sim, "pve2", /0100$/)[0] ?? "").data = [
+    largeWrite("old", 0.1 * thinPoolOn(node).dataBytes),
+  ];
+  fillThinPool(node, { data: 0.905 });
+  sim.interceptors.push((line) => {
+    if (line.startsWith("pve2: lvm.pl lvremove"))
+      thinPoolOn(node).otherData = 0.905 * thinPoolOn(node).dataBytes;
+    return undefined;
+  });
+  const needs = [{ dataset: "lvmthin:local-lvm/vm-100-disk-0", bytes: 1 }];
+  const making = sim.run("pve2", ({ here }) => makeRoom(here, needs, { purpose: "sync" }));
+  expect([await errorOf(making), pointsOn(sim, "pve2")]).toMatchObject([{ code: "E_COPY_ROOM" }, []]);
 });

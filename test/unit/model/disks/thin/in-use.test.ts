@@ -10,6 +10,8 @@ import { demote, isCurrent } from "../../../../../src/model/disks/thin/handover.
 import { readThin } from "../../../../../src/model/disks/thin/pools.ts";
 import { promote } from "../../../../../src/model/disks/thin/promote.ts";
 import { keepVolume } from "../../../../../src/model/disks/thin/saved.ts";
+import { editFailovers } from "../../../../../src/model/records/failover-file.ts";
+import { type FailoverRecord, nameOf } from "../../../../../src/model/records/failovers.ts";
 import type { DataSwitch } from "../../../../../src/model/records/switches.ts";
 import { readSetup } from "../../../../../src/pve/guests/guest.ts";
 import { type Simulator, simulate } from "../../../../sim/simulator.ts";
@@ -129,6 +131,28 @@ it("discarding deletes the later versions before the disks, and neither the want
   repair();
   await sim.run("pve1", discard);
   expect([pointsOn(sim, "pve1"), namesOn(sim, "pve1", /^vm-|^restoring/)]).toEqual([["0100", "0200"], []]);
+});
+
+it("saved data leaves another node only while it is closed, and is listed there until it is gone", async (sim) => {
+  await add(sim, { running: false });
+  const savedDisks = [{ node: "pve3", dataset: `${POOL}/${KEPT}0`, bytes: 0 }];
+  createLv(sim.node("pve3"), `pve/${KEPT}0`);
+  const record: FailoverRecord = {
+    ...{ guest: "100", takenMs: Date.UTC(2026, 0, 1), copiedMs: 0, fromNode: "pve3", serviceNode: "pve3" },
+    ...{ pools: [POOL], savedDisks, jobs: [], cause: "detected", stage: "closed" },
+  };
+  await sim.run("pve1", ({ here }) => editFailovers(here, "note saved data", () => [record]));
+  const gather: Work = (cluster) =>
+    gatherVolumes(cluster, { ...switchTo(), source: nameOf(record) }, undefined, () => undefined);
+  const { users } = lvOn(sim.node("pve3"), `pve/${KEPT}0`).lv;
+  users.add(sim.node("pve3").system);
+  await expectRefused(sim, gather);
+  users.clear();
+  const repair = failing(sim, /^pve3: lvm\.pl lvremove/);
+  await errorOf(sim.run("pve1", gather));
+  repair();
+  await sim.run("pve1", gather);
+  expect(["pve1", "pve3"].map((node) => namesOn(sim, node, /^kept/).length)).toEqual([1, 0]);
 });
 
 it("a promotion sets no disk aside while another is open", async (sim) => {

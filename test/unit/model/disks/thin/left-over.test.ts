@@ -10,8 +10,9 @@ import {
   isReplaced,
   saveChanges,
 } from "../../../../../src/model/disks/thin/unreplicated.ts";
+import { editFailovers } from "../../../../../src/model/records/failover-file.ts";
 import { type Simulator, simulate } from "../../../../sim/simulator.ts";
-import { createLv, lvOn, lvsOn, snapshotLv, thinPoolOn } from "../../../../sim/thin-pools.ts";
+import { createLv, fillThinPool, lvOn, lvsOn, snapshotLv } from "../../../../sim/thin-pools.ts";
 import { before, errorOf } from "../../../guests/failover/on-simulator.ts";
 import { reassign } from "../../../guests/replication/simulated.ts";
 import { add, drop, it, namesOn, open, THIN } from "./syncing.ts";
@@ -28,6 +29,9 @@ async function sidesOf(cluster: Cluster) {
 const save = (sim: Simulator) =>
   sim.run("pve1", async (cluster) => saveChanges(await sidesOf(cluster), FAILOVER));
 
+const note = (sim: Simulator, record: typeof FAILOVER) =>
+  sim.run("pve1", ({ here }) => editFailovers(here, "note a failover", () => [record]));
+
 /** The guest is on pve1, and pve2 has unchanged disks that were made from its replica. */
 async function leave(sim: Simulator): Promise<void> {
   await add(sim, { running: false });
@@ -42,7 +46,27 @@ it("unchanged disks are deleted", async (sim) => {
 
 test.each<[string, (sim: Simulator) => unknown]>([
   ["one is open", (sim) => open(sim, "pve2", /^vm-100-disk-1/)],
-  ["their pool is inactive", (sim) => Object.assign(thinPoolOn(sim.node("pve2")), { fault: "inactive" })],
+  ["their pool is read-only", (sim) => fillThinPool(sim.node("pve2"), { metadata: 1 })],
+  [
+    "a failover is about to start the guest from them",
+    (sim) => {
+      const confirmed = { on: "pve2", changes: [], risks: [], changeHardware: false, bridges: [] };
+      return note(sim, {
+        ...FAILOVER,
+        fromNode: "pve1",
+        cause: "failover",
+        stage: "away",
+        start: { state: "pending", confirmed },
+      });
+    },
+  ],
+  [
+    "a record lists them as saved under their own names",
+    (sim) => {
+      const oldDisks = [0, 1].map((disk) => `local-lvm:vm-100-disk-${disk}`);
+      return note(sim, { ...FAILOVER, takenMs: sim.clock.now(), stage: "saved", oldDisks });
+    },
+  ],
   ["the guest is changing nodes", (sim) => reassign(sim, "pve3")],
   [
     "its configuration is being moved",
@@ -65,7 +89,7 @@ test.each<[string, (sim: Simulator) => unknown]>([
 ])("they are neither deleted nor saved if %s", (_, change) =>
   simulate(THIN, async (sim) => {
     await leave(sim);
-    change(sim);
+    await change(sim);
     const volumes = lvsOn(sim.node("pve2"));
     await errorOf(save(sim));
     expect(lvsOn(sim.node("pve2"))).toEqual(volumes);

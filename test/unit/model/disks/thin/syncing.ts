@@ -8,6 +8,7 @@ import { syncOnce } from "../../../../../src/model/disks/thin/run.ts";
 import { takeVersion } from "../../../../../src/model/disks/thin/take.ts";
 import { volumesOf } from "../../../../../src/pve/guests/config.ts";
 import { parsedOn } from "../../../../sim/programs/guest-tasks.ts";
+import { upidOf } from "../../../../sim/programs/guests.ts";
 import { type GuestSpec, type Simulator, simulate } from "../../../../sim/simulator.ts";
 import { openVolume } from "../../../../sim/storages.ts";
 import { lvOn, lvsOn, removeLv } from "../../../../sim/thin-pools.ts";
@@ -90,4 +91,11 @@ export function open(sim: Simulator, node: string, pattern: RegExp): void {
 
 export function drop(sim: Simulator, node: string, pattern: RegExp): void {
   for (const path of namesOn(sim, node, pattern)) removeLv(sim.node(node), path);
+}
+
+/** Puts a task of guest 100 into a node's list, where it has just ended or is still running. */
+export function listTask(sim: Simulator, name: string, type: string, isRunning = false): void {
+  const upid = upidOf(sim.node(name), type, "100", sim.seconds);
+  const end = isRunning ? "0" : `1 ${sim.seconds.toString(16).toUpperCase()} OK`;
+  sim.node(name).write("/var/log/pve/tasks/active", `${upid} ${end}\n`);
 }
