@@ -7,11 +7,13 @@ import { HOLD_TAG } from "../../../../../src/model/disks/thin/layout.ts";
 import { discardSync, planRemoval, renumber } from "../../../../../src/model/disks/thin/remove.ts";
 import { advanceSync, readReplica } from "../../../../../src/model/disks/thin/replicas.ts";
 import { fateOf, forgetRuns } from "../../../../../src/model/disks/thin/service/follow.ts";
-import { assertNoThinJobs } from "../../../../../src/model/disks/thin/service/removal.ts";
+import { assertNoThinJobs, planWatchRemoval } from "../../../../../src/model/disks/thin/service/removal.ts";
 import { type InitialSync, QUEUE_FILE } from "../../../../../src/model/records/initial-syncs.ts";
 import { GUEST_COPIES } from "../../../../../src/model/records/protection.ts";
+import { THIN_UNIT } from "../../../../../src/model/records/thin-pools.ts";
 import { editConfig } from "../../../../sim/programs/guest-tasks.ts";
 import { moveConfig } from "../../../../sim/programs/guests.ts";
+import { isActive } from "../../../../sim/programs/systemd.ts";
 import { type Simulator, simulate } from "../../../../sim/simulator.ts";
 import { createLv, fillThinPool, renameLv, snapshotLv, thinPoolOn } from "../../../../sim/thin-pools.ts";
 import { errorOf, failing } from "../../../guests/failover/on-simulator.ts";
@@ -116,6 +118,7 @@ const replaced = (text: string) => (sim: Simulator) => sim.node("pve1").write(PA
 test.each<[string, string, (sim: Simulator) => unknown]>([
   ["is empty", "unsettled", replaced("")],
   ["is being created", "unsettled", replaced("lock: create\nname: other\nnet0: virtio=BC:24:11:00:00:07\n")],
+  ["is being restored", "unsettled", (sim) => listTask(sim, "pve1", "qmrestore", true)],
   ["has vanished without a task", "gone", (sim) => sim.node("pve1").write(PATH, undefined)],
 ])("a job whose guest's configuration %s is %s", (_, kind, change) =>
   simulate(THIN, async (sim) => {
@@ -207,4 +210,32 @@ it("a guest that is locked cannot be seeded", async (sim) => {
     (await readReplica(cluster, await cluster.config(), ID)).beginSeed(),
   );
   expect(await errorOf(seeding)).toMatchObject({ code: "E_COPY_GUEST" });
+});
+
+it("the watch over the pools stays for as long as its snapshots do", async (sim) => {
+  await add(sim);
+  failing(sim, /lvremove/);
+  const removing = sim.run("pve1", async ({ here }) => {
+    for (const step of (await planWatchRemoval(here, "pve1")).steps) await step.do(here, () => undefined);
+  });
+  expect(await errorOf(removing)).toMatchObject({ code: "E_COPY_FAILED" });
+  expect(isActive(sim.node("pve1"), THIN_UNIT)).toBe(true);
+});
+
+it("a sync also waits while the guest's own node is setting a former replica aside", async (sim) => {
+  await add(sim, { running: false });
+  replaceDisks(sim);
+  drop(sim, "pve2", /^tmx/);
+  tag(sim, "pve1", /^tmx/, "tmx.takenOn=pve3");
+  sim.node("pve1").write(`${GUEST_COPIES}/100.qemu-server.former`, "");
+  expect([await sim.run("pve1", sync()), counts(sim)]).toEqual(["busy", [2, 0, 0]]);
+});
+
+it("a cancelled initial sync leaves what another node is sending to the target", async (sim) => {
+  await add(sim, { replicas: [] });
+  await sim.run("pve1", sync());
+  drop(sim, "pve2", /disk-1/);
+  tag(sim, "pve2", /^tmx/, "tmx.takenOn=pve3");
+  await discard(sim);
+  expect(counts(sim)).toEqual([0, 1, 0]);
 });

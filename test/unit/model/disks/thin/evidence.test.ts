@@ -3,6 +3,7 @@
 import { expect, test } from "bun:test";
 import type { Cluster } from "../../../../../src/model/cluster.ts";
 import { presentHistory, RESTORED_TAG } from "../../../../../src/model/disks/thin/history.ts";
+import { judgeSync, presentChanges } from "../../../../../src/model/disks/thin/keep.ts";
 import {
   findIrreplaceable,
   saveDiffering,
@@ -11,9 +12,12 @@ import {
 import { DAMAGED_TAG } from "../../../../../src/model/disks/thin/layout.ts";
 import { readPair } from "../../../../../src/model/disks/thin/pair.ts";
 import { editFailovers } from "../../../../../src/model/records/failover-file.ts";
+import { saveConfig } from "../../../../../src/model/records/saved-configs.ts";
+import { RESTORE_POINTS } from "../../../../../src/model/settings/keys.ts";
 import { type Simulator, simulate } from "../../../../sim/simulator.ts";
 import { createLv, renameLv, snapshotLv } from "../../../../sim/thin-pools.ts";
 import { errorOf, records } from "../../../guests/failover/on-simulator.ts";
+import { set } from "../../../guests/restore/scheduled/on-simulator.ts";
 import { add, drop, it, listTask, namesOn, THIN, tag } from "./syncing.ts";
 
 type Case = [what: string, expected: boolean, change: (sim: Simulator) => unknown];
@@ -127,3 +131,41 @@ it("a replica is marked as saved only once its record survives a power failure",
   for (const { name } of sim.nodes) await sim.boot(name);
   expect(records(sim)).toHaveLength(1);
 });
+
+test.each([
+  ["is still kept", true, 60_000, true, { daily: [7], kept: expect.anything() }],
+  ["has been deleted", false, 60_000, false, { daily: [] }],
+  ["has expired", true, -60_000, false, { daily: [7], kept: undefined }],
+  ["has expired while a sync waits for it", true, -60_000, true, { daily: [] }],
+])(
+  "the record of a guest's changes if the point from before an unusual one %s",
+  (_, exists, leftMs, isWaiting, expected) =>
+    simulate(THIN, async (sim) => {
+      await addOne(sim);
+      const kept = { point: "auto-20260105-0100", untilMs: sim.clock.now() + leftMs };
+      const changes = await sim.run("pve1", async (cluster) => {
+        if (exists) await saveConfig(cluster.here, { guest: "100", point: kept.point }, "memory: 512\n");
+        return presentChanges(
+          await pairOf(cluster),
+          { sampledMs: 0, recent: [], daily: [7], kept },
+          isWaiting,
+        );
+      });
+      expect(changes).toMatchObject(expected);
+    }),
+);
+
+test.each(["off", "keep-daily=2"])(
+  "an unusual change with the restore points %s decides whether the replica is kept",
+  (points) =>
+    simulate(THIN, async (sim) => {
+      await addOne(sim);
+      await set(sim, RESTORE_POINTS, points);
+      await sim.run("pve1", async (cluster) => {
+        const pair = await pairOf(cluster);
+        const [version] = pair.source.versions;
+        if (version) await judgeSync(pair, version, 500e9, { sampledMs: 0, recent: [], daily: [0] }, false);
+      });
+      expect(namesOn(sim, "pve2", /_auto-/)).toHaveLength(points === "off" ? 0 : 1);
+    }),
+);

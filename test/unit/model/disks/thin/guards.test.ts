@@ -4,6 +4,7 @@ import { expect, test } from "bun:test";
 import { DAMAGED_TAG, HOLD_TAG } from "../../../../../src/model/disks/thin/layout.ts";
 import { makeRoom } from "../../../../../src/model/disks/thin/room.ts";
 import { syncOnce } from "../../../../../src/model/disks/thin/run.ts";
+import { editFailovers } from "../../../../../src/model/records/failover-file.ts";
 import { saveConfig } from "../../../../../src/model/records/saved-configs.ts";
 import { editConfig } from "../../../../sim/programs/guest-tasks.ts";
 import { type Simulator, simulate } from "../../../../sim/simulator.ts";
@@ -298,4 +299,30 @@ it("a sync fails if the points that it has deleted have freed nothing", async (s
   const needs = [{ dataset: "lvmthin:local-lvm/vm-100-disk-0", bytes: 1 }];
   const making = sim.run("pve2", ({ here }) => makeRoom(here, needs, { purpose: "sync" }));
   expect([await errorOf(making), pointsOn(sim, "pve2")]).toMatchObject([{ code: "E_COPY_ROOM" }, []]);
+});
+
+it("a former node keeps its versions while a failover of the guest is open", async (sim) => {
+  await add(sim);
+  await takePoint(sim, "0100");
+  await owner(sim, "qm migrate 100 pve3 --online --with-local-disks");
+  const outage = { guest: "100", fromNode: "gone", serviceNode: "gone", takenMs: 1e12, copiedMs: 1e12 };
+  await sim.run("pve3", async (cluster) => {
+    await editFailovers(cluster.here, "note a failover", () => [
+      { ...outage, pools: [], savedDisks: [], jobs: [], cause: "failover", stage: "away" },
+    ]);
+    await syncOnce(cluster, ID);
+  });
+  expect(pointsOn(sim, "pve1")).toEqual(["0100"]);
+});
+
+it("a volume on the target that only has the name of a disk does not hold a sync up", async (sim) => {
+  await add(sim);
+  createLv(sim.node("pve2"), "pve/vm-100-disk-0");
+  expect(await sim.run("pve1", sync())).toMatchObject({ timeMs: expect.any(Number) });
+});
+
+it("no version is taken of a guest whose configuration is empty", async (sim) => {
+  await add(sim);
+  sim.node("pve1").write("/etc/pve/nodes/pve1/qemu-server/100.conf", "");
+  expect(await sim.run("pve1", sync())).toBe("busy");
 });

@@ -96,6 +96,18 @@ test.each<[string, (sim: Simulator) => unknown]>([
   }),
 );
 
+test.each([
+  ["another node's", { fromNode: "pve3", takenMs: 4e12 }],
+  ["from before they existed", { takenMs: 1e12 }],
+])("a record of old disks that is %s does not protect them", (_, fields) =>
+  simulate(THIN, async (sim) => {
+    await leave(sim);
+    await note(sim, { ...FAILOVER, stage: "saved", oldDisks: ["local-lvm:vm-100-disk-0"], ...fields });
+    await save(sim);
+    expect(namesOn(sim, "pve2", /^vm-/)).toEqual([]);
+  }),
+);
+
 it("a volume that merely has a disk's name and content is saved whole", async (sim) => {
   await add(sim, { running: false, disks: ["local-lvm"] });
   createLv(sim.node("pve2"), "pve/vm-100-disk-0", { data: lvOn(sim.node("pve1"), "pve/vm-100-disk-0").data });
