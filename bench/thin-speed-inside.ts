@@ -1,7 +1,7 @@
-/** The measurements of thin-speed.ts. Both ends share this machine's cores, for tailmox and for the plain tools alike. */
+/** The measurements of thin-speed.ts. Each end has half of this machine's cores, for tailmox and for the plain tools alike. */
 
 import { readdirSync, readFileSync, truncateSync } from "node:fs";
-import { loadavg } from "node:os";
+import { cpus, loadavg } from "node:os";
 import { runOk } from "../scripts/run-ok.ts";
 import { openGate } from "../src/host/gate.ts";
 import { openHost } from "../src/host/host.ts";
@@ -163,4 +163,4 @@ await limitLink(1000);
 for (const [name, data] of Object.entries(DATA)) await firstSync(name, data);
 await comparisons();
 await slowSync();
-console.log(`The load average was ${loadavg()[1]?.toFixed(1)} on ${navigator.hardwareConcurrency} cores.`);
+console.log(`The load average was ${loadavg()[1]?.toFixed(1)} on ${cpus().length} cores.`);

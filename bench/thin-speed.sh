@@ -16,12 +16,14 @@ mount -t tmpfs tmpfs "$root/run"
 cp "$bun" "$root/tmp/bun"
 cp "$work/thin-speed-inside.js" "$root/tmp"
 ip link set lo up
-chroot "$root" sh -ec '
+# Each end gets half of the cores, as if it were a host of its own.
+half=$(($(nproc) / 2))
+taskset -c "$half-$(($(nproc) - 1))" chroot "$root" sh -ec '
   rm -rf /root/.ssh
   mkdir /root/.ssh /run/sshd
   for key in /root/.ssh/id_ed25519 /tmp/host; do ssh-keygen -q -t ed25519 -N "" -f $key; done
   cp /root/.ssh/id_ed25519.pub /root/.ssh/authorized_keys
   /usr/sbin/sshd -f /dev/null -h /tmp/host -o ListenAddress=127.0.0.1 -o UsePAM=yes'
-chroot "$root" env -i HOME=/root PATH=/usr/sbin:/usr/bin /tmp/bun /tmp/thin-speed-inside.js "$@"
+taskset -c "0-$((half > 0 ? half - 1 : 0))" chroot "$root" env -i HOME=/root PATH=/usr/sbin:/usr/bin /tmp/bun /tmp/thin-speed-inside.js "$@"
 # bash would otherwise replace itself with the last command.
 exit

@@ -89,13 +89,19 @@ sub with_sampled_gaps {
     };
 }
 
+sub has_zero_block {
+    for (my $at = 0; $at < length $_[0]; $at += $BLOCK) {
+        return 1 if !vec($_[0], $at / 4, 32) && is_zero(substr($_[0], $at, $BLOCK));
+    }
+    return 0;
+}
+
 # Reports the kind, the offset and the contents of each run of blocks that differ.
 sub each_difference {
     my ($offset, $new, $old, $report) = @_;
     return if $new eq $old;
-    # Most pieces of a first sync have no block that even begins with zeros.
-    return $report->('D', $offset, $new)
-        if length($new) % $BLOCK == 0 && is_zero($old) && !grep { !$_ } unpack("(Q x@{[$BLOCK - 8]})*", $new);
+    # Most pieces of a first sync are sent whole, which needs no copy of their blocks.
+    return $report->('D', $offset, $new) if is_zero($old) && !has_zero_block($new);
     my $kinds = '';
     for (my $at = 0; $at < length $new; $at += $BLOCK) {
         my $block = substr($new, $at, $BLOCK);

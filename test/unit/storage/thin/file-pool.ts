@@ -12,7 +12,7 @@ export const CHUNK = 65_536;
 
 const MOCKS = {
   lvs: 'for lv in lv/*; do cat "$lv"; done',
-  lvchange: `[ "$3" != --deltag ] || sed -i "s/,$4$//; s/$/,$6/" "lv/$(basename "$7")"`,
+  lvchange: `[ "$3" != --deltag ] || sed -i "s/,$4$//; s/,$4,/,/; s/$/,$6/" "lv/$(basename "$7")"`,
   lvcreate: "",
   lvremove: "",
   lvmconfig: 'echo "locking_dir=\\"$PWD/run\\""',

@@ -151,7 +151,7 @@ export class ThinHost {
     files.write("flushed", flushed.data);
     files.write("flushed-mapped", flushed.mapped);
     files.write("behind", volume.external?.data ?? ZEROS);
-    files.prelude = `our $DEVICE = { dir => '${files.dir}', volume => 'dev/pve/${name}', chunk => ${traits.chunk},
+    files.prelude = `$main::DEVICE = { dir => '${files.dir}', volume => 'dev/pve/${name}', chunk => ${traits.chunk},
       steps => ${this.killAtStep}, is_dirty => ${Number(this.isDirty(volume))},
       ignores_discards => ${Number(traits.ignoresDiscards)} };\n${DEVICE}`;
     const child = spawn(files.argv(THIN_BLOCKS, ...args), signal);
