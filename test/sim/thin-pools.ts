@@ -13,7 +13,7 @@ export const DISK_BYTES = 2 ** 30;
 /** What each volume takes of its pool's metadata. */
 const METADATA_BYTES = 8_192;
 export const EXTENT_BYTES = 4 * 2 ** 20;
-const [LONGEST_NAME, LONGEST_PATH] = [127, 124];
+const [LONGEST_NAME, LONGEST_PATH] = [127, 125];
 
 export type Lv = Volume & { size: number; readonly lv: LvState };
 

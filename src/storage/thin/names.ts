@@ -16,7 +16,7 @@ export interface LvName {
 
 const LONGEST_DEVICE = 127;
 /** LVM itself counts each hyphen once, and keeps some characters in reserve. */
-const LONGEST_PATH = 124;
+const LONGEST_PATH = 125;
 const OWN_NAME = new RegExp(`^(?:tmx|(?:snap_)?${SAVED_PREFIX}|${RESTORING_PREFIX}|${MOUNTED_PREFIX})`);
 const NAME_TAG = "tmx.name=";
 
