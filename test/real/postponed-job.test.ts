@@ -60,7 +60,9 @@ describeLab("tailmox postpones a job of Proxmox's scheduler", () => {
     await lab.sh("pve1", "systemctl start pvescheduler; sleep 130");
     expect(await state()).toEqual(postponed);
     expect(await lab.sh("pve1", "pvesr status")).toMatch(/^100-0 +Yes .* OK$/m);
-    expect((await lab.tailmox("pve1", "doctor", "--wait", "30s")).text).toMatch(/postponed/);
+    expect((await lab.tailmox("pve1", "doctor", "--wait", "30s")).text).toContain(
+      "replication of guest 100 waits",
+    );
   });
 
   test("it continues when there is room", async () => {

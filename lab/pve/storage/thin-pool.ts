@@ -1,7 +1,6 @@
 /** The storages of type lvmthin on a host with `lvm: true`. tailmox changes their volumes itself, so only LVM has their list. */
 
 import { z } from "zod";
-import type { Argv } from "../../../src/host/host.ts";
 import { run } from "../../../src/host/run.ts";
 import { PveError } from "../errors.ts";
 import { exists, readSections } from "../node/files.ts";
@@ -100,7 +99,7 @@ class ThinPool {
   }
 }
 
-async function lvm(argv: Argv, what: string): Promise<string> {
+async function lvm(argv: readonly [string, ...string[]], what: string): Promise<string> {
   const { exitCode, stdout, stderr } = await run(argv, { timeoutMs: 120_000 });
   if (exitCode !== 0) throw new PveError(`${what}: ${stderr.trimEnd()}`);
   return stdout;
