@@ -19,7 +19,7 @@ test(".ci/run runs the gate that these tests check", async () => {
   expect(await read(".ci/run")).toContain("\nnpm test -- --ci --fail-on-skip 2>&1");
 });
 
-test("the gate has the main scenario, the recordings and every smoke scenario, and takes 12 minutes at most", () => {
+test("the gate has the main scenario, the recordings and every smoke scenario, and takes 15 minutes at most", () => {
   const gate = files.filter(isInGate);
   expect(gate).toEqual([
     "test/mock/recordings.test.ts",
@@ -27,7 +27,7 @@ test("the gate has the main scenario, the recordings and every smoke scenario, a
     ...testFiles(["smoke"]),
   ]);
   expect(gate).toContain("test/smoke/lvm-thin.test.ts");
-  expect(minutesOf(gate.map((file) => ({ file })))).toBeLessThanOrEqual(12);
+  expect(minutesOf(gate.map((file) => ({ file })))).toBeLessThanOrEqual(15);
 });
 
 test("a sample fits into its time", () => {

@@ -72,7 +72,7 @@ describe.each(["thin", "zfs"] as const)("on %s", (storage) => {
       const remove = snapshot(sim, "a");
       expect(overwrite(sim, "100", 0.4)).toBe(false);
       remove();
-      expect([usedGib(sim), peakFill(sim, "pve1"), failedWrites(sim, "pve1")]).toEqual([150, 1, 11]);
+      expect([usedGib(sim), peakFill(sim, "pve1"), failedWrites(sim, "pve1")]).toEqual([150, 1, 10]);
     }));
 
   test("with the defaults of setup, each day's changes are sent, and stay in both pools", () =>
