@@ -1,6 +1,8 @@
 import { mkdir, symlink } from "node:fs/promises";
 import { join } from "node:path";
 import { projectDir } from "../../lab/paths.ts";
+import { ensureExecutable, readSources } from "../../scripts/build.ts";
+import { makePackage } from "../../scripts/package.ts";
 import { runOk } from "../../scripts/run-ok.ts";
 
 /** Runs in the earlier commit's checkout, so the package gets that commit's version and maintainer scripts. */
@@ -22,4 +24,10 @@ export async function buildEarlierPackage(commit: string, directory: string): Pr
     await symlink(join(projectDir, shared), join(directory, shared));
   const path = await runOk([process.execPath, "--eval", BUILD], options);
   return path.trim();
+}
+
+/** The same for the present sources. */
+export async function buildCurrentPackage(into: string): Promise<string> {
+  const arch = process.arch === "arm64" ? "arm64" : "amd64";
+  return makePackage({ arch, executable: await ensureExecutable(), into, ...(await readSources()) });
 }

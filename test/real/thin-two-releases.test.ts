@@ -10,11 +10,11 @@ import { succeeds } from "../scenarios/failovers.ts";
 import { type Fixture, startFixture } from "../scenarios/fixture.ts";
 import { BOTH } from "../scenarios/replicas.ts";
 import { ThinVm } from "../scenarios/thin-vm.ts";
-import { buildEarlierPackage } from "./earlier-release.ts";
+import { buildCurrentPackage, buildEarlierPackage } from "./earlier-release.ts";
 
 const EARLIER = "79839d48";
 
-/** pve1 has the current release, and pve2 the earlier one. Each test continues where the previous one ended. */
+/** The earlier release sets up the replication, and then only pve1 is updated. Each test continues where the previous one ended. */
 describeLab(`the current release and ${EARLIER} replicate LVM-thin to each other`, () => {
   let lab: Fixture;
   let into: string;
@@ -22,6 +22,10 @@ describeLab(`the current release and ${EARLIER} replicate LVM-thin to each other
   let versions: string[];
 
   const versionsNow = () => Promise.all(BOTH.map((node) => lab.sh(node, "tailmox --version")));
+
+  /** `replicate` would also bring pve2 up to date. */
+  const syncBoth = () =>
+    Promise.all(ways.map(([{ id }, home]) => lab.sh(home, `tailmox copy --now ${id}-thin0`)));
 
   async function expectReplicas(): Promise<void> {
     for (const [vm, home, target] of ways)
@@ -33,35 +37,35 @@ describeLab(`the current release and ${EARLIER} replicate LVM-thin to each other
     into = await mkdtemp("/tmp/tailmox-earlier-");
     const earlier = await buildEarlierPackage(EARLIER, into);
     lab = await startFixture("real-thin-two-releases", { sites: lvm.sites, hosts: lvm.hosts });
-    await putFile(lab.plan, lab.host("pve2"), earlier, "/root/old.deb");
-    await lab.sh("pve2", "dpkg -i /root/old.deb");
-    versions = await versionsNow();
-    expect(versions[0]).not.toBe(versions[1]);
+    for (const node of BOTH) {
+      await putFile(lab.plan, lab.host(node), earlier, "/root/old.deb");
+      await lab.sh(node, "dpkg -i /root/old.deb");
+    }
     for (const node of BOTH)
       expect((await lab.up(node, "--login-server", loginServer(lab.plan))).exitCode).toBe(0);
     ways = [
       [new ThinVm(lab, 100), "pve1", "pve2"],
       [new ThinVm(lab, 200), "pve2", "pve1"],
     ];
-    for (const [vm, home] of ways) await vm.create(home);
+    for (const [vm, home, target] of ways) {
+      await vm.create(home);
+      await vm.replicate(home, target);
+    }
+    await putFile(lab.plan, lab.host("pve1"), await buildCurrentPackage(into), "/root/new.deb");
+    await lab.sh("pve1", "dpkg -i /root/new.deb");
+    versions = await versionsNow();
+    expect(versions[0]).not.toBe(versions[1]);
   });
   afterAll(async () => {
     await lab?.close();
     await rm(into, { recursive: true });
   });
 
-  test("both initial syncs arrive, with a setting that the earlier release does not know", async () => {
+  test("increments cross each other, with a setting that the earlier release does not know", async () => {
     await succeeds(lab, "pve1", "config set transfer-limit 50mbit");
-
-    for (const [vm, home, target] of ways) await vm.replicate(home, target);
-
-    await expectReplicas();
-  });
-
-  test("increments cross each other", async () => {
     for (const [vm, home] of ways) await vm.write(home, 2, 3);
 
-    await Promise.all(ways.map(([vm, home, target]) => vm.sync(home, target)));
+    await syncBoth();
 
     await expectReplicas();
   });
@@ -72,7 +76,7 @@ describeLab(`the current release and ${EARLIER} replicate LVM-thin to each other
       await vm.write(home, 9, 1);
     }
 
-    await Promise.all(ways.map(([vm, home, target]) => vm.sync(home, target)));
+    await syncBoth();
 
     await expectReplicas();
   });

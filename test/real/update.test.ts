@@ -4,8 +4,6 @@ import { basename } from "node:path";
 import { bootHost } from "../../lab/machines/boot.ts";
 import { putFile } from "../../lab/machines/exec.ts";
 import { crashHost } from "../../lab/machines/power.ts";
-import { ensureExecutable, readSources } from "../../scripts/build.ts";
-import { makePackage } from "../../scripts/package.ts";
 import { waitFor } from "../../src/host/run.ts";
 import SCRIPT from "../../src/model/protection/protect.sh" with { type: "text" };
 import { describeLab } from "../lab-only.ts";
@@ -15,7 +13,7 @@ import { until, untilWritable } from "../scenarios/lan-site.ts";
 import { DATA } from "../scenarios/replicas.ts";
 import { checksumOf, fillVolume } from "../scenarios/volumes.ts";
 import { WEBHOOK_SERVER } from "../scenarios/webhook-server.ts";
-import { buildEarlierPackage } from "./earlier-release.ts";
+import { buildCurrentPackage, buildEarlierPackage } from "./earlier-release.ts";
 
 const EARLIER = "4a6c74f8";
 const NODES = ["pve1", "pve2", "pve3"];
@@ -207,9 +205,7 @@ describeLab("an earlier release is updated one node at a time, during a failover
 
   async function buildPackages() {
     const old = await buildEarlierPackage(EARLIER, into);
-    const arch = process.arch === "arm64" ? "arm64" : "amd64";
-    const executable = await ensureExecutable();
-    return { old, new: await makePackage({ arch, executable, into, ...(await readSources()) }) };
+    return { old, new: await buildCurrentPackage(into) };
   }
 
   async function install(node: string, release: "old" | "new"): Promise<void> {
