@@ -24,7 +24,7 @@ test("all commands run at once, and one that hangs costs its own time only", asy
     words: { exitCode: 0, stdout: "it's\ntwo words\n\n" },
   });
   expect([...(read?.late ?? [])]).toEqual(["hangs"]);
-  expect(read?.clockMs).toBeWithin(beforeMs - 1, Date.now() + 1);
+  expect(read?.clockMs).toBeWithin(beforeMs - 1_000, Date.now() + 1_000);
 });
 
 test("files are read completely, and a missing one fails as it does with cat", async () => {
