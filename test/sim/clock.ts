@@ -14,7 +14,7 @@ const MINUTE_MS = 60_000;
 const LIMIT_MS = 48 * 3_600_000;
 
 /** How far the clock of the node on which the present code runs is wrong. */
-const errorMs = new AsyncLocalStorage<number>();
+const errorMs = new AsyncLocalStorage<() => number>();
 
 /** A clock that jumps to the next timer as soon as everything is waiting. */
 export class VirtualClock implements Clock {
@@ -24,13 +24,13 @@ export class VirtualClock implements Clock {
   private readonly timers = new TinyQueue<Timer>([], (a, b) => a.atMs - b.atMs || a.order - b.order);
 
   trueNow = () => START_MS + this.elapsedMs;
-  now = () => this.trueNow() + (errorMs.getStore() ?? 0);
+  now = () => this.trueNow() + (errorMs.getStore()?.() ?? 0);
   monotonic = () => this.elapsedMs;
   sleep = (ms: number) => new Promise<void>((resolve) => this.after(ms, resolve));
 
-  /** Makes `now` wrong by `ms` for `work`, also after it has waited. */
-  wrongBy<T>(ms: number, work: () => T): T {
-    return ms === (errorMs.getStore() ?? 0) ? work() : errorMs.run(ms, work);
+  /** Makes `now` wrong for `work`, also after it has waited. A clock that jumps meanwhile takes it along. */
+  wrongBy<T>(ms: () => number, work: () => T): T {
+    return ms === errorMs.getStore() ? work() : errorMs.run(ms, work);
   }
 
   after(ms: number, action: () => void): () => void {

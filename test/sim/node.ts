@@ -99,6 +99,7 @@ export class SimNode {
   stillConnects: "in" | "out" | "both ways" | undefined;
   /** How far its clock is ahead. */
   clockErrorMs = 0;
+  private readonly clockError = () => this.clockErrorMs;
   /** The files outside /etc/pve. */
   readonly files = new Map<string, string>();
   db = new Database();
@@ -221,7 +222,7 @@ export class SimNode {
 
   /** Runs `work` with this node's clock. */
   atOwnTime<T>(work: () => T): T {
-    return this.world.clock.wrongBy(this.clockErrorMs, work);
+    return this.world.clock.wrongBy(this.clockError, work);
   }
 
   /** Whether this node can open a connection to the other one. */

@@ -65,7 +65,7 @@ export interface Replication {
   /** Makes a job due, without waiting for its run. */
   scheduleNow(source: Host, job: string): Promise<void>;
   /** Keeps Proxmox's scheduler from running a job on ZFS before this time. Any run and `scheduleNow` end that. */
-  postpone(source: Host, replica: ReplicaId, untilMs: number): Promise<void>;
+  postpone(source: Host, replica: ReplicaId, untilMs: number, why?: "without base"): Promise<void>;
   /** Whether no replication run and no migration of a guest is under way on a node, or ends within `waitSeconds`. */
   isIdle(node: Host, guest: string, waitSeconds: number): Promise<boolean>;
   /**
@@ -186,11 +186,13 @@ export function openReplication(nodes: Nodes): Replication {
       kindOfJob(job) === "thin"
         ? updateThinState(source, await existing(job), () => ({ last_try: 0 }))
         : pvesr(source, "schedule-now", job),
-    async postpone(source, { guest, target }, untilMs) {
+    async postpone(source, { guest, target }, untilMs, why) {
       const known = rawStates.parse(parseJson(await readStates(source, guest)))[guest];
       const [key, until] = [`local/${target}`, Math.floor(untilMs / 1000)];
+      const old = z.looseObject({}).catch({}).parse(known?.[key]);
       const state = {
-        ...z.looseObject({}).catch({}).parse(known?.[key]),
+        ...old,
+        ...(why && { tailmox_lost_base: old.last_sync ?? 0 }),
         last_try: until,
         tailmox_postponed: until,
       };

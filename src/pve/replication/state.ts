@@ -20,6 +20,8 @@ const jobState = z.object({
   tailmox_postponed: z.number().optional().catch(undefined),
   duration: z.coerce.number().default(0).catch(0),
   error: line.default("").catch(""),
+  /** The `last_sync` whose snapshot tailmox has deleted to make room. */
+  tailmox_lost_base: z.number().optional().catch(undefined),
   /** Only tailmox's own jobs say what to do about their error. */
   code: line.optional().catch(undefined),
   fix: line.optional().catch(undefined),
@@ -30,6 +32,11 @@ const jobState = z.object({
 const stateFile = z.record(z.string().regex(/^\d+$/), z.record(line, jobState));
 
 export type JobState = z.infer<typeof jobState> & ReplicaId;
+
+/** Whether tailmox has begun to delete the snapshot of the last sync, to make room. */
+export function mayLackBase(state: JobState): boolean {
+  return state.tailmox_lost_base === state.last_sync;
+}
 
 export function isPostponed(state: JobState | undefined): boolean {
   return state?.last_try !== undefined && state.last_try === state.tailmox_postponed;

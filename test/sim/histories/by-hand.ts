@@ -1,5 +1,6 @@
 import { isOn } from "../../../src/pve/files/section-file.ts";
-import { kindOfJob } from "../../../src/pve/replication/jobs.ts";
+import { guestOfJob, kindOfJob } from "../../../src/pve/replication/jobs.ts";
+import { isPostponed, parseReplicationState, REPLICATION_STATE } from "../../../src/pve/replication/state.ts";
 import { migrateGuest, moveConfig, recordTask, startGuest } from "../programs/guests.ts";
 import { HA_RESOURCES } from "../programs/ha.ts";
 import { allJobsOf, ignoreExit, isLocked, JOBS } from "../programs/replication.ts";
@@ -49,7 +50,7 @@ export async function runJobs(sim: Simulator): Promise<void> {
   const enabled = sim.nodes
     .filter(({ canWrite }) => canWrite)
     .flatMap(({ db }) => allJobsOf(db))
-    .filter((job) => !isOn(job, "disable"));
+    .filter((job) => !isOn(job, "disable") && !isWaiting(sim, job));
   // A run never ends if its node is reset meanwhile.
   for (const id of new Set(enabled.map((job) => job.id)))
     await Promise.race([
@@ -190,4 +191,16 @@ async function destroy({ node, id, path, config }: Guest, { invariants }: Setup)
   for (const volid of volidsIn(node, config)) await Promise.try(freeVolume, node, volid).catch(ignoreExit);
   if (!node.hasZfsPool)
     recordTask(node, path.includes("/lxc/") ? "vzdestroy" : "qmdestroy", id, node.world.seconds);
+}
+
+/** Proxmox's scheduler passes over a job that tailmox has postponed. */
+function isWaiting({ nodes }: Simulator, { id }: { readonly id: string }): boolean {
+  const guest = guestOfJob(id);
+  const home = nodes.find((node) => node.canWrite && node.db.guests.get(guest)?.node === node.name);
+  const states = parseReplicationState(home?.read(REPLICATION_STATE) ?? "");
+  return states.some((one) => one.guest === guest && isPostponed(one));
+}
+
+export function hasWaitingJob(sim: Simulator): boolean {
+  return sim.nodes.some(({ db }) => allJobsOf(db).some((job) => isWaiting(sim, job)));
 }

@@ -2,7 +2,7 @@ import { diagnoseCluster } from "../../../src/health/doctor.ts";
 import { fillOfPool, overwrite, poolRecordOf, setPoolSize } from "../churn.ts";
 import type { Simulator } from "../simulator.ts";
 import type { SimNode } from "../world.ts";
-import { runJobs } from "./by-hand.ts";
+import { hasWaitingJob, runJobs } from "./by-hand.ts";
 import { parseAdvice } from "./commands.ts";
 import { type Churn, type Event, type History, pick } from "./history.ts";
 import { operate } from "./operator.ts";
@@ -31,7 +31,13 @@ export function bytesOfGuest({ churn, guests }: History, index: number): number 
   return churn && (churn.fill * POOL_BYTES * 2 ** (guests.length - 1 - index)) / parts;
 }
 
-const hasSavedData = ({ volumes }: SimNode) => [...volumes.keys()].some((name) => name.includes("kept-"));
+/** On ZFS, saved data also keeps the snapshot on which it is based on the guest's other nodes. */
+const hasSavedData = (node: SimNode) =>
+  node.world.nodes.some((one) =>
+    [...one.volumes].some(
+      ([name, { origin, lv }]) => name.includes("kept-") && (one === node || (origin && !lv)),
+    ),
+  );
 
 export class SpaceInvariants {
   /** The nodes about whose saved data the owner has been asked. */
@@ -79,7 +85,11 @@ export async function doChurn(setup: Setup, kind: Churn, { guest, node, other }:
       sim.log.push("-- a day passes");
       for (const id of ids) overwrite(sim, id, daily);
       // As in `passAnHour`, only the clocks move.
-      for (const one of sim.nodes) one.clockErrorMs += 86_400_000;
+      for (const half of [0, 1]) {
+        for (const one of sim.nodes) one.clockErrorMs += 43_200_000;
+        // A postponement would end after a day without the timer.
+        if (half === 0 && hasWaitingJob(sim)) await letServicesAct(setup);
+      }
       await runJobs(sim);
       await letServicesAct(setup);
     }

@@ -95,11 +95,23 @@ export async function readSpaceDuty(
 }
 
 /** A job that waits for its turn, or for a node that is reported as offline, needs nothing of the owner. */
-function problemOfRun(node: string, { job, guest, kept, waitsFor, pool }: Run): Problem | undefined {
+function problemOfRun(node: string, { job, guest, state, kept, waitsFor, pool }: Run): Problem | undefined {
   const { id, title } = guest;
   const common = { level: "danger", members: [node], guest: id } as const;
   const place = pool ? poolTitle(job.target, pool) : job.target;
   const freeUp = freeUpAdvice(job.target, pool?.name);
+  if (waitsFor === "no base")
+    return {
+      ...common,
+      id: "replication-no-base",
+      what: `replication of ${title} to ${job.target} has stopped, because its pool on ${node} was almost full`,
+      why:
+        "The job could not run, so its snapshot kept growing, and tailmox has deleted that to keep the guests running. " +
+        `The replica has the data of ${utcTime(1000 * (state?.last_sync ?? 0))} UTC, and cannot be updated any more.`,
+      fix:
+        `bring ${job.target} online, if it is not. tailmox then keeps that replica as saved data, ` +
+        "and sends the whole guest again as soon as there is room for it",
+    };
   if (waitsFor === "room")
     return {
       ...common,

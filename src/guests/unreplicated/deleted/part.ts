@@ -1,6 +1,7 @@
 /**
  * Proxmox gives a new disk the name of one that was just removed. If no run has deleted the old disk's replica in between,
- * the job then fails for ever. So does one that cannot delete such a replica, because saved data depends on it. This part
+ * the job then fails for ever. So does one that cannot delete such a replica, because saved data depends on it,
+ * and one whose snapshot has given way in a full pool. This part
  * notices those failures on the guest's node. It protects the replica and starts the comparison on the target, as a boot of
  * that node would, and the comparison sets the replica aside (restored.ts).
  */
@@ -11,27 +12,36 @@ import { isActive } from "../../../host/unit.ts";
 import type { Cluster } from "../../../model/cluster.ts";
 import { driver } from "../../../model/disks/disks.ts";
 import { stuckReplicas } from "../../../model/disks/unreplicated.ts";
-import type { Scope } from "../../../model/disks/volume.ts";
+import type { Scope, Volume } from "../../../model/disks/volume.ts";
 import type { Part, PartStep } from "../../../model/parts/part.ts";
 import { readFailovers } from "../../../model/records/failover-file.ts";
 import { COMPARE_UNIT, PROTECT_UNIT } from "../../../model/records/protection.ts";
 import { readSetup } from "../../../pve/guests/guest.ts";
 import { otherPoolsOf } from "../../../pve/guests/storage.ts";
 import type { PveNode } from "../../../pve/nodes.ts";
-import { findJob } from "../../../pve/replication/jobs.ts";
-import { failedCopies, REPLICATION_STATE } from "../../../pve/replication/state.ts";
+import { findJob, isSameReplica } from "../../../pve/replication/jobs.ts";
+import {
+  failedCopies,
+  mayLackBase,
+  parseReplicationState,
+  REPLICATION_STATE,
+} from "../../../pve/replication/state.ts";
 import { noticeRestore } from "./restored.ts";
 
 export const replacedDisksPart: Part = {
   id: "replaced-disks",
   title: "the replicas of replaced disks",
   async plan({ cluster, node }) {
-    const failed = failedCopies((await cluster.here.text(REPLICATION_STATE)) ?? "");
+    const text = (await cluster.here.text(REPLICATION_STATE)) ?? "";
+    const baseless = parseReplicationState(text).filter(mayLackBase);
+    const failed = failedCopies(text).filter((one) => !baseless.some((state) => isSameReplica(state, one)));
     const steps: PartStep[] = [];
-    for (const copy of failed) {
+    for (const copy of [...baseless, ...failed]) {
       const { guest, error } = copy;
+      const isBaseless = baseless.some((one) => one === copy);
       // The job's error names only the command that failed, and not the hold.
-      if (!error.includes("No common base snapshot") && !(await hasSavedClone(cluster, guest))) continue;
+      const isSuspect = isBaseless || error.includes("No common base snapshot");
+      if (!isSuspect && !(await hasSavedClone(cluster, guest))) continue;
       const config = await cluster.config();
       if (config.homes.get(guest) !== node || !findJob(config, copy)?.isEnabled) continue;
       if (!(await cluster.isOnline(copy.target))) continue;
@@ -44,13 +54,26 @@ export const replacedDisksPart: Part = {
       const isProtected = replicas.some((one) => one.isProtected);
       if (isProtected && (await isActive(target, COMPARE_UNIT))) continue;
       const isStuck = stuckReplicas(config, await readSetup(config, guest), replicas).length > 0;
-      if (isProtected || isStuck || (await driver.hasReplacedDisk(cluster, target, guest, replicas)))
+      const isUnrelated =
+        isBaseless && sharesNothing(await driver.volumesOf(await cluster.node(node), scope), replicas);
+      if (
+        isProtected ||
+        isStuck ||
+        isUnrelated ||
+        (await driver.hasReplacedDisk(cluster, target, guest, replicas))
+      )
         steps.push(compareOn(cluster, target, scope, isStuck));
     }
     // The failed job is a finding already.
     return { steps, isBookkeeping: true };
   },
 };
+
+function sharesNothing(disks: ReadonlyMap<string, Volume>, replicas: readonly Volume[]): boolean {
+  return replicas.some(({ name, snapshots }) =>
+    disks.get(name)?.snapshots.every(({ guid }) => snapshots.every((one) => one.guid !== guid)),
+  );
+}
 
 async function hasSavedClone({ here }: Cluster, guest: string): Promise<boolean> {
   // `doctor` reports a damaged file.

@@ -1,3 +1,5 @@
+import { dirname } from "node:path/posix";
+import { clock } from "../../../host/clock.ts";
 import { readSetup } from "../../../pve/guests/guest.ts";
 import { datasetsIn } from "../../../pve/guests/storage.ts";
 import type { ClusterConfig, PveNode } from "../../../pve/nodes.ts";
@@ -17,13 +19,16 @@ import type { Dataset, Snapshot } from "../../../storage/zfs/datasets.ts";
 import { readSnapshotUses, type SnapshotUse } from "../../../storage/zfs/dependents.ts";
 import { isBarrier, isOfJob } from "../../../storage/zfs/names.ts";
 import type { Failover } from "../../records/failovers.ts";
+import { isLarge } from "../../space/churn.ts";
 import { savedName } from "../names.ts";
 import { type SaveOptions, type Sides, whyStranded, withoutLeftDisks } from "../unreplicated.ts";
 import { addBarriers, isBehindBarrier, readFlushed } from "./barriers.ts";
 import { mustSetAside, readAttached } from "./compare.ts";
 import { readSetAside, rebuildReplicas, renameVolume, setAside } from "./in-place.ts";
 import { lastCommonRun } from "./lineage.ts";
+import { readPoolsOf } from "./list.ts";
 import { sendIfItFits } from "./send.ts";
+import { POSTPONED_MS } from "./upkeep/postpone.ts";
 import { readSaved, readVolumes } from "./volumes.ts";
 
 export async function saveChanges(sides: Sides, failover: Failover, options: SaveOptions): Promise<boolean> {
@@ -176,7 +181,18 @@ export async function turnIntoReplica(sides: Sides, failover: Failover): Promise
     for (const { name, snapshots } of (await read(failed, failover)).values())
       await failed.zfs.releaseHeld(name, snapshots.filter(isBarrier));
   }
-  if (home && job && !job.isEnabled) await cluster.replication.reverse(home, job, lastSync);
+  if (!home || !job || job.isEnabled) return;
+  await cluster.replication.reverse(home, job, lastSync);
+  // Proxmox would send it whether it fits or not. The guest's node lets the run begin when it does (upkeep/runs.ts).
+  if (await hasMuchToSend(failed, home, failover))
+    await cluster.replication.postpone(home, job, clock.now() + POSTPONED_MS);
+}
+
+async function hasMuchToSend(failed: PveNode, home: PveNode, failover: Failover): Promise<boolean> {
+  const [old, live] = await Promise.all([readVolumes(failed, failover), readVolumes(home, failover)]);
+  const bytes = [...live.values()].reduce((sum, one) => sum + unsentBytes(one, old.get(one.name)), 0);
+  const pools = await readPoolsOf(failed, [...live.keys()].map(dirname));
+  return [...pools.values()].some((pool) => isLarge({ bytes }, pool));
 }
 
 /**

@@ -8,7 +8,7 @@ import type { ReplicationJob } from "../../../../pve/replication/jobs.ts";
 import { isPostponed, type JobState } from "../../../../pve/replication/state.ts";
 import type { Cluster } from "../../../cluster.ts";
 
-const POSTPONED_MS = 86_400_000;
+export const POSTPONED_MS = 86_400_000;
 
 /** Whether `setWaiting` has anything to do. A postponement is renewed when half of it has passed. */
 export function isOutOfStep(state: JobState | undefined, mustWait: boolean): boolean {

@@ -9,6 +9,7 @@ import { jobsOf, type ReplicationJob } from "../../../../pve/replication/jobs.ts
 import {
   isPostponed,
   type JobState,
+  mayLackBase,
   parseReplicationState,
   REPLICATION_STATE,
 } from "../../../../pve/replication/state.ts";
@@ -42,8 +43,9 @@ export interface Run {
    * - "room": it does not fit.
    * - "unusual": it fits only if the point from before an unusual change goes.
    * - "last copy": it would delete that point, which only the replica still has.
+   * - "no base": its snapshot has given way (bases.ts), and the replica has yet to be set aside.
    */
-  readonly waitsFor?: "unseen" | "queued" | "room" | "unusual" | "last copy";
+  readonly waitsFor?: "unseen" | "queued" | "room" | "unusual" | "last copy" | "no base";
   readonly pool?: PoolSpace;
 }
 
@@ -96,6 +98,12 @@ function isUnderWay(job: ReplicationJob, state: JobState | undefined, volumes: r
   return tried > synced && volumes.some(({ snapshots }) => snapshots.some(({ name }) => name === taken));
 }
 
+function hasLostBase({ job, state, volumes }: Run): boolean {
+  if (!state || !mayLackBase(state)) return false;
+  const base = jobSnapshot(job.id, state.last_sync);
+  return volumes.some(({ snapshots }) => snapshots.every(({ name }) => name !== base));
+}
+
 function lacksKept({ kept, volumes }: Run): boolean {
   return kept?.isGivenUp === true && !hasPoint(volumes, kept.point);
 }
@@ -130,6 +138,7 @@ async function judgeUnseen({ here }: Cluster, runs: readonly Run[]): Promise<Run
   // Proxmox tries no job without quorum.
   const isUntried = await lacksQuorum(here);
   return runs.map((run) => {
+    if (hasLostBase(run)) return { ...run, waitsFor: "no base" };
     if (lacksKept(run) && !isForced(run)) return { ...run, waitsFor: "last copy" };
     const waits = isPostponed(run.state) || (isMuch && (isUntried || run.state?.fail_count));
     return waits ? { ...run, waitsFor: "unseen" } : run;
@@ -168,7 +177,9 @@ async function judgeRoom(runs: readonly Run[], target: Target, claim: Claimant):
   const ordinary: Run[] = [];
   for (const run of runs) {
     const replicas = run.volumes.flatMap(({ name }) => target.replicas.get(name) ?? []);
-    if (lacksKept(run) && hasPoint(replicas, run.kept?.point))
+    const isUnrelated = (replica: Dataset) => !run.volumes.some((one) => commonSnapshot(one, replica));
+    if (hasLostBase(run) && replicas.some(isUnrelated)) judged.push({ ...run, waitsFor: "no base" });
+    else if (lacksKept(run) && hasPoint(replicas, run.kept?.point))
       judged.push(isForced(run) ? run : { ...run, waitsFor: "last copy" });
     else if (isUnusual(run, target)) {
       const pool = await lackOf("unusual sync", [run]);

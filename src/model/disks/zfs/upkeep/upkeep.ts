@@ -18,6 +18,7 @@ import type { HeldPoint } from "../holdings.ts";
 import { updateKept } from "../kept.ts";
 import { readPoolsOf } from "../list.ts";
 import { makeRoom, planRoom, type RoomRequest } from "../room.ts";
+import { giveUpBases, planBases } from "./bases.ts";
 import { isOutOfStep, setWaiting } from "./postpone.ts";
 import { type Claimant, judgeRuns, type Run } from "./runs.ts";
 import { findUnusual, type GuestWithPoints, noteChanges, type ZfsGuest } from "./unusual.ts";
@@ -48,7 +49,12 @@ export async function planUpkeep(
   const runs = await judgeRuns(cluster, guests, plan);
   const isUnusual = (await findUnusual(cluster, guests)).length > 0;
   return {
-    hasWork: canFree || isUnusual || runs.some(needsChange) || disputesOf(runs).length > 0,
+    hasWork:
+      canFree ||
+      isUnusual ||
+      (await planBases(cluster, guests)).length > 0 ||
+      runs.some(needsChange) ||
+      disputesOf(runs).length > 0,
     runs,
   };
 }
@@ -70,6 +76,7 @@ export async function keepUp(
       kind !== "point" && setup.home === node && !left.includes(guest);
     await makeRoom(cluster, { ...request, spare });
   }
+  if (upkeep.some(({ purpose }) => purpose === "emergency")) await giveUpBases(cluster, await read());
   const make: Claimant = (request) => makeRoom(cluster, request);
   const runs = await judgeRuns(cluster, upkeep.length > 0 ? await read() : guests, make);
   for (const [guest, isDisputed] of disputesOf(runs))

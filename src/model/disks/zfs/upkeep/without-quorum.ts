@@ -10,6 +10,7 @@ import type { Cluster } from "../../../cluster.ts";
 import type { PartStep } from "../../../parts/part.ts";
 import { shortageOf } from "../../../space/decide.ts";
 import { makeRoom, planRoom } from "../room.ts";
+import { giveUpBases, planBases } from "./bases.ts";
 import { isOutOfStep, setWaiting } from "./postpone.ts";
 import { judgeRuns } from "./runs.ts";
 import { withDatasets } from "./upkeep.ts";
@@ -27,10 +28,12 @@ export async function stepsWithoutQuorum(
     [...config.homes].flatMap(([id, home]) => (home === node ? id : [])),
   );
   if (own.length === 0) return [];
-  const guests = await withDatasets(
-    cluster,
-    own.map((guest) => ({ ...guest, points: [] })),
-  );
+  const read = () =>
+    withDatasets(
+      cluster,
+      own.map((guest) => ({ ...guest, points: [] })),
+    );
+  const guests = await read();
   const steps = (await judgeRuns(cluster, guests, async () => []))
     .filter(({ waitsFor, state }) => waitsFor === "unseen" && isOutOfStep(state, true))
     .map(
@@ -52,6 +55,11 @@ export async function stepsWithoutQuorum(
       async do() {
         await makeRoom(cluster, request);
       },
+    });
+  if ((await planBases(cluster, guests)).length > 0)
+    steps.push({
+      title: "delete the snapshots of replication jobs, because a pool is almost full",
+      do: async () => giveUpBases(cluster, await read()),
     });
   return steps;
 }
