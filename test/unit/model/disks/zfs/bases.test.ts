@@ -56,7 +56,7 @@ test(
       expect(failedWrites(sim, "pve1")).toBe(0);
       const kept = [...sim.node("pve2").volumes].filter(([name]) => name.includes("kept-100"));
       expect(kept.flatMap(([, { snapshots }]) => snapshots.map(({ data }) => data))).toContainEqual(
-        point?.data,
+        point?.data ?? [],
       );
       expect(alertsOf(sim).join()).toContain("saved data takes");
       await deleteSavedData(sim, "pve1");
@@ -88,22 +88,28 @@ test(
   SLOW,
 );
 
-test(
-  "a node without quorum gives up the snapshot too",
-  () =>
+test.each([
+  ["the primary site", "pve1", "pve2"],
+  ["a node without quorum", "pve2", "pve1"],
+])(
+  "%s gives up the snapshot while the other node is off",
+  (_, home, other) =>
     livedInPair(HOME, async (sim) => {
+      if (home !== "pve1") await typeCommand(sim, "pve1", `migrate 100 ${home} --yes`);
       await passDays(sim, 0.25);
-      await sim.crash("pve2");
+      await sim.crash(other);
       await sim.wait(60_000);
 
       await rewrite(sim);
 
-      expect(failedWrites(sim, "pve1")).toBe(0);
-      await sim.boot("pve2");
+      expect([sim.runningOn("100"), failedWrites(sim, home)]).toEqual([[home], 0]);
+      if (sim.node(home).isQuorate)
+        expect((await finding(sim, home, "replication-no-base"))?.fix).toContain(`bring ${other} online`);
+      await sim.boot(other);
       await sim.wait(150_000);
       await passDays(sim, 1);
-      await deleteSavedData(sim, "pve1");
-      await expectReplicated(sim, "pve2");
+      await deleteSavedData(sim, home);
+      await expectReplicated(sim, other);
     }),
   SLOW,
 );
