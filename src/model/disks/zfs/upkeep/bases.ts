@@ -17,6 +17,7 @@ import { freedIn, untilFreed } from "../../../../storage/zfs/freed.ts";
 import { BARRIER_PREFIX, isBarrier, isOfJob, pointName } from "../../../../storage/zfs/names.ts";
 import type { Cluster } from "../../../cluster.ts";
 import { isSending } from "../../../records/initial-syncs.ts";
+import { isLarge } from "../../../space/churn.ts";
 import { decideSpace, type Holding, shortageOf } from "../../../space/decide.ts";
 import { isNegligible } from "../../../transfers/decide.ts";
 import { updateKept } from "../kept.ts";
@@ -41,6 +42,8 @@ export async function planBases(cluster: Cluster, guests: readonly ZfsGuest[]): 
     if (!shortageOf(pool, claim)) continue;
     const found = [];
     for (const guest of guests) found.push(...(await measure(cluster, guest, pool)));
+    // A full transfer is too much for a little room in a pool that the guests have filled by themselves.
+    if (!isLarge({ bytes: found.reduce((sum, { bytes }) => sum + bytes, 0) }, pool)) continue;
     const decision = decideSpace(pool, claim, found, clock.now());
     if (decision.verdict === "free") bases.push(...decision.first);
   }

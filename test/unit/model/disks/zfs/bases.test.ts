@@ -1,7 +1,15 @@
 import { expect, test } from "bun:test";
 import { readStatus } from "../../../../../src/health/overview.ts";
 import { typeCommand } from "../../../../released/command-line.ts";
-import { alertsOf, failedWrites, livedInPair, overwrite, passDays, peakFill } from "../../../../sim/churn.ts";
+import {
+  alertsOf,
+  failedWrites,
+  grow,
+  livedInPair,
+  overwrite,
+  passDays,
+  peakFill,
+} from "../../../../sim/churn.ts";
 import { untilIdle } from "../../../../sim/days.ts";
 import { play } from "../../../../sim/histories/play.ts";
 import { historyOf } from "../../../../sim/histories/seeds.ts";
@@ -125,6 +133,25 @@ test(
 
       expect(sim.logged(/zfs destroy -d .*@__replicate_100-0_/)).toEqual([]);
       await expectReplicated(sim, "pve2");
+    }),
+  SLOW,
+);
+
+test(
+  "a small snapshot stays in a pool that the guests have filled, because it would cost a full transfer",
+  () =>
+    livedInPair({ storage: "zfs", guests: [120e9], poolBytes: [140e9, 400e9] }, async (sim) => {
+      grow(sim, "100", 13e9);
+      await passDays(sim, 0.25);
+      await sim.crash("pve2");
+      overwrite(sim, "100", 0.015);
+      for (let round = 0; round < 5; round++) {
+        await sim.wait(60_000);
+        await sim.applySettings();
+      }
+
+      expect(peakFill(sim, "pve1")).toBeGreaterThan(0.95);
+      expect(sim.logged(/zfs destroy -d .*__replicate_100-0_/)).toEqual([]);
     }),
   SLOW,
 );
