@@ -2,13 +2,12 @@
 
 import { clock } from "../../host/clock.ts";
 import type { Reader } from "../../host/host.ts";
-import { identify } from "../../host/process-id.ts";
 import { ZFS_JOBS_FILE } from "../../pve/files/job-files.ts";
 import { readPveFile } from "../../pve/files/pve-files.ts";
 import { parseSections, type Section } from "../../pve/files/section-file.ts";
 import { presentMbit } from "../../pve/replication/job-rate.ts";
 import { isSameReplica, parseJob } from "../../pve/replication/jobs.ts";
-import { REPLICATION_STATE, runsIn } from "../../pve/replication/state.ts";
+import { readRuns } from "../../pve/replication/state.ts";
 import type { Cluster } from "../cluster.ts";
 import { readShaping, readUplinks } from "../records/bandwidth.ts";
 import { SETTINGS_STATE } from "../records/settings.ts";
@@ -66,12 +65,11 @@ export async function readLinkSettings(from: Reader, to: string): Promise<LinkSe
 /** The link at this moment. It reads nothing in /etc/pve. */
 export async function readLink(from: Reader, { limit, linkMbit, jobs }: LinkSettings): Promise<Link> {
   const limitMbit = limitAt(limit, clock.now());
-  const state = limitMbit !== undefined && jobs.length > 0 ? await from.text(REPLICATION_STATE) : undefined;
+  const runs = limitMbit !== undefined && jobs.length > 0 ? await readRuns(from) : [];
   let proxmoxMbit = 0;
-  for (const run of runsIn(state ?? "")) {
+  for (const run of runs) {
     const job = jobs.find((one) => isSameReplica(parseJob(one, from.name), run));
-    if (job && (await identify(from, String(run.pid))) === `${run.pid} ${run.ptime}`)
-      proxmoxMbit += presentMbit(job) ?? Infinity;
+    if (job) proxmoxMbit += presentMbit(job) ?? Infinity;
   }
   return { limitMbit, proxmoxMbit, linkMbit };
 }

@@ -1,6 +1,8 @@
 import { z } from "zod";
 import type { Probe } from "../../host/gather.ts";
+import type { Reader } from "../../host/host.ts";
 import { line, parseJson } from "../../host/json.ts";
+import { identify } from "../../host/process-id.ts";
 import { rememberLast } from "../../host/remember-last.ts";
 import { OUT_OF_SPACE } from "../../storage/pool.ts";
 import { parseSections, type Section } from "../files/section-file.ts";
@@ -76,7 +78,7 @@ const processOfRun = z
   .catch(undefined);
 
 /** The runs that have begun and have not recorded their end, each with its process and the start time of that. */
-export const runsIn = rememberLast((text: string) => {
+const runsIn = rememberLast((text: string) => {
   const guests =
     z.record(z.string(), z.record(z.string(), processOfRun)).safeParse(parseJson(text)).data ?? {};
   return Object.entries(guests).flatMap(([guest, targets]) =>
@@ -85,6 +87,13 @@ export const runsIn = rememberLast((text: string) => {
     ),
   );
 }, 1);
+
+/** The runs that are under way on a node. One whose target has died can hang for hours (docs/facts/zfs.md#a-lost-host). */
+export async function readRuns(node: Reader): Promise<ReplicaId[]> {
+  const runs = runsIn((await node.text(REPLICATION_STATE)) ?? "");
+  const processes = await Promise.all(runs.map(({ pid }) => identify(node, String(pid))));
+  return runs.filter(({ pid, ptime }, at) => processes[at] === `${pid} ${ptime}`);
+}
 
 /** A job whose last run failed. */
 export interface FailedCopy extends ReplicaId {

@@ -3,8 +3,8 @@
  * the job then fails for ever. So does one that cannot delete such a replica, because saved data depends on it, and one
  * whose snapshot has given way in a full pool.
  *
- * This part notices those failures on the guest's node. It protects the replica and starts the comparison on the target, as a boot of
- * that node would, and the comparison sets the replica aside (restored.ts).
+ * This part notices those failures on the guest's node. It protects the replica and starts the comparison on the target, as a
+ * boot of that node would, and the comparison sets the replica aside (restored.ts).
  */
 
 import { isMasked } from "../../../host/mask.ts";

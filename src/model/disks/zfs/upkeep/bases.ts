@@ -7,7 +7,7 @@ import { dirname } from "node:path/posix";
 import { clock } from "../../../../host/clock.ts";
 import { because } from "../../../../host/unattended.ts";
 import { lacksQuorum } from "../../../../pve/membership.ts";
-import { jobsOf, type ReplicationJob } from "../../../../pve/replication/jobs.ts";
+import { isSameReplica, jobsOf, type ReplicationJob } from "../../../../pve/replication/jobs.ts";
 import { isPostponed, parseReplicationState, REPLICATION_STATE } from "../../../../pve/replication/state.ts";
 import type { PoolSpace } from "../../../../storage/pool.ts";
 import { poolOf } from "../../../../storage/volume-names.ts";
@@ -88,7 +88,11 @@ export async function giveUpBases(cluster: Cluster, guests: readonly ZfsGuest[])
   for (const { guest, pool, jobs, parts } of await planBases(cluster, guests)) {
     if (!(await replication.isIdle(here, guest, 0))) continue;
     await because(`the ZFS pool ${pool} is almost full`, async () => {
-      for (const job of jobs.filter(({ isEnabled }) => isEnabled))
+      // The owner may enable a job again. One that a failover has disabled has never run here, and gets a new state.
+      const states = parseReplicationState((await here.text(REPLICATION_STATE)) ?? "");
+      const hasRun = (job: ReplicationJob) =>
+        states.some((one) => isSameReplica(one, job) && one.last_sync > 0);
+      for (const job of jobs.filter((one) => one.isEnabled || hasRun(one)))
         await replication.postpone(here, job, clock.now() + POSTPONED_MS, "without base");
       // A job that can build on an older snapshot would delete the kept point on the replica too.
       if (!(await lacksQuorum(here)))

@@ -5,10 +5,12 @@
 
 import { readSetups } from "../../../../pve/guests/guest.ts";
 import { lacksQuorum } from "../../../../pve/membership.ts";
+import { readRuns } from "../../../../pve/replication/state.ts";
 import type { PoolSpace } from "../../../../storage/pool.ts";
 import type { Cluster } from "../../../cluster.ts";
 import type { PartStep } from "../../../parts/part.ts";
 import { shortageOf } from "../../../space/decide.ts";
+import type { HeldPoint } from "../holdings.ts";
 import { makeRoom, planRoom } from "../room.ts";
 import { giveUpBases, planBases } from "./bases.ts";
 import { isOutOfStep, setWaiting } from "./postpone.ts";
@@ -28,11 +30,10 @@ export async function stepsWithoutQuorum(
     [...config.homes].flatMap(([id, home]) => (home === node ? id : [])),
   );
   if (own.length === 0) return [];
-  const read = () =>
-    withDatasets(
-      cluster,
-      own.map((guest) => ({ ...guest, points: [] })),
-    );
+  // Nothing can be changed under a run, so its guest has no step until that has ended.
+  const running = (await readRuns(cluster.here)).map(({ guest }) => guest);
+  const idle = own.filter(({ id }) => !running.includes(id)).map((guest) => ({ ...guest, points: [] }));
+  const read = () => withDatasets(cluster, idle);
   const guests = await read();
   const steps = (await judgeRuns(cluster, guests, async () => []))
     .filter(({ waitsFor, state }) => waitsFor === "unseen" && isOutOfStep(state, true))
@@ -48,7 +49,8 @@ export async function stepsWithoutQuorum(
   const needs = spaces.flatMap(([parent, space]) =>
     shortageOf(space, { purpose }) ? { dataset: `${parent}/any`, bytes: 0 } : [],
   );
-  const request = { node, purpose, needs } as const;
+  const spare = ({ guest }: HeldPoint) => running.includes(guest);
+  const request = { node, purpose, needs, spare } as const;
   if ((await planRoom(cluster, request)).some(({ decision }) => decision.verdict === "free"))
     steps.unshift({
       title: "delete restore points, because a pool is almost full",

@@ -1,5 +1,6 @@
 import { expect, test } from "bun:test";
 import { readStatus } from "../../../../../src/health/overview.ts";
+import { REPLICATION_STATE } from "../../../../../src/pve/replication/state.ts";
 import { typeCommand } from "../../../../released/command-line.ts";
 import {
   alertsOf,
@@ -13,9 +14,12 @@ import {
 import { untilIdle } from "../../../../sim/days.ts";
 import { play } from "../../../../sim/histories/play.ts";
 import { historyOf } from "../../../../sim/histories/seeds.ts";
+import { pidOf } from "../../../../sim/processes.ts";
+import { pause, withGuestLock } from "../../../../sim/programs/replication.ts";
 import type { Simulator } from "../../../../sim/simulator.ts";
 import { failover } from "../../../guests/failover/on-simulator.ts";
 import { dataOf } from "../../../guests/restore/with-points.ts";
+import { owner } from "../thin/syncing.ts";
 
 const SLOW = 240_000;
 const DISK = "rpool/data/vm-100-disk-0";
@@ -118,6 +122,52 @@ test.each([
       await passDays(sim, 1);
       await deleteSavedData(sim, home);
       await expectReplicated(sim, other);
+    }),
+  SLOW,
+);
+
+test(
+  "a job that the owner has disabled gives up its snapshot too, stays disabled, and continues when it is enabled",
+  () =>
+    livedInPair(HOME, async (sim) => {
+      await passDays(sim, 0.25);
+      await owner(sim, "pvesr disable 100-0");
+
+      await rewrite(sim);
+      await passDays(sim, 1);
+
+      expect(failedWrites(sim, "pve1")).toBe(0);
+      expect(sim.logged(/pvesr enable|--disable 0/)).toEqual([]);
+      await owner(sim, "pvesr enable 100-0");
+      await passDays(sim, 1);
+      await deleteSavedData(sim, "pve1");
+      await expectReplicated(sim, "pve2");
+    }),
+  SLOW,
+);
+
+test(
+  "a run that hangs on its dead target is no failure of the timer, and the snapshot gives way after it",
+  () =>
+    livedInPair(HOME, async (sim) => {
+      await typeCommand(sim, "pve1", "migrate 100 pve2 --yes");
+      await passDays(sim, 0.25);
+      await sim.crash("pve1");
+      await sim.wait(60_000);
+      const node = sim.node("pve2");
+      const idle = node.read(REPLICATION_STATE) ?? "";
+      const run = `"pid":${pidOf(node, node.system)},"ptime":0,"last_sync"`;
+      node.write(REPLICATION_STATE, idle.replace('"last_sync"', run));
+      const hanging = withGuestLock(node, "100", () => pause(node, 20 * 60_000));
+
+      overwrite(sim, "100", 0.38);
+      await sim.applySettings();
+
+      expect(node.read("/run/tailmox/config.json") ?? "").not.toContain("still needed");
+      await Promise.all([hanging, sim.wait(20 * 60_000)]);
+      node.write(REPLICATION_STATE, idle);
+      await sim.applySettings();
+      expect(sim.logged(/zfs destroy -d .*@__replicate_100-0_/)).toHaveLength(1);
     }),
   SLOW,
 );
