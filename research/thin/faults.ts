@@ -170,18 +170,9 @@ export async function duringSync(pair: Pair, count = 40): Promise<void> {
       ]);
       await pair.reboot();
       const repairs = await pair.repair();
-      await pair.assertEqual();
       const lvs = (await listThin(machine.host)).lvs.filter(({ name }) => name !== DISK.name);
       console.log(zeroing, ...lvs.map(({ vg, name }) => `${vg}/${name}`), ...repairs);
-      const copies = lvs.filter(({ name }) => name === `tmx_${pair.taken}`).length;
-      if (copies === 0) await pair.take();
-      if (copies < 2) await pair.send();
-      pair.arrived = pair.taken;
-      await pair.assertEqual();
-      await removeLvs(
-        machine.host,
-        lvs.filter(({ name }) => name !== "tmx_part" && name !== `tmx_${pair.taken}`),
-      );
+      await pair.resume();
     }
     await pair.assertHealthy();
   }

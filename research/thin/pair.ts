@@ -19,9 +19,20 @@ export class Pair {
   mib = 0;
   private seed = 0;
   readonly machine: Machine;
+  readonly disk: typeof DISK;
+  /** The start of the names of this disk's versions. */
+  readonly prefix: string;
 
-  constructor(machine: Machine) {
-    this.machine = machine;
+  constructor(machine: Machine, disk = DISK, prefix = "tmx_") {
+    [this.machine, this.disk, this.prefix] = [machine, disk, prefix];
+  }
+
+  /** Adds another guest's disk to the same pools. */
+  async beside(guest: number): Promise<Pair> {
+    const other = new Pair(this.machine, { vg: "pve", name: `vm-${guest}-disk-0` }, `tmx${guest}_`);
+    [other.mib, other.seed] = [this.mib, 1000 * guest];
+    await this.machine.sh("lvcreate -y -V $1m -n $2 pve/data", this.mib, other.disk.name);
+    return other;
   }
 
   /** `source` and `target` are the options of lvcreate for each pool. */
@@ -42,7 +53,7 @@ export class Pair {
   async write(
     count: number,
     kind: "mixed" | "4k" = "mixed",
-    device = DEVICE,
+    device = `/dev/pve/${this.disk.name}`,
     seed = ++this.seed,
   ): Promise<void> {
     await this.machine.sh('exec perl -e "$@"', WRITER, device, seed, count, this.mib, kind);
@@ -59,21 +70,21 @@ export class Pair {
   take(): Promise<void> {
     const id = ++this.taken;
     return snapshotLvs(this.machine.host, [
-      { origin: DISK, name: `tmx_${id}`, tags: [`id=${id}`], as: "sealed" },
+      { origin: this.disk, name: this.prefix + id, tags: [`id=${id}`], as: "sealed" },
     ]);
   }
 
   /** Returns the bytes that were sent. */
   async send({ through = (stream) => stream, ...options }: Options = {}): Promise<number> {
     const { host } = this.machine;
-    const [name, old] = [`tmx_${this.taken}`, `tmx_${this.arrived}`];
+    const [name, old, part] = [this.prefix + this.taken, this.prefix + this.arrived, `${this.prefix}part`];
     let bytes = 0;
     await transferLv({
       from: host,
       to: host,
       source: { vg: "pve", name, identity: `id=${this.taken}` },
       pool: { vg: "far-vg", name: "data" },
-      name: "tmx_part",
+      name: part,
       tags: [`id=${this.taken}`],
       base: this.arrived ? { onSource: old, onTarget: old, identity: `id=${this.arrived}` } : undefined,
       limitPercent: 90,
@@ -85,16 +96,16 @@ export class Pair {
       },
       ...options,
     });
-    await renameLv(host, { vg: "far-vg", name: "tmx_part" }, name);
+    await renameLv(host, { vg: "far-vg", name: part }, name);
     this.arrived = this.taken;
     return bytes;
   }
 
   async sync(options?: Options): Promise<number> {
-    const name = `tmx_${this.arrived}`;
+    const name = this.prefix + this.arrived;
     await this.take();
     const bytes = await this.send(options);
-    if (name !== "tmx_0")
+    if (name !== `${this.prefix}0`)
       await removeLvs(
         this.machine.host,
         GROUPS.map((vg) => ({ vg, name })),
@@ -102,12 +113,29 @@ export class Pair {
     return bytes;
   }
 
+  /** Completes a sync that was interrupted, and checks the last complete version before and after that. */
+  async resume(): Promise<void> {
+    await this.assertEqual();
+    const { host } = this.machine;
+    const lvs = (await listThin(host)).lvs.filter(({ name }) => name.startsWith(this.prefix));
+    const newest = this.prefix + this.taken;
+    const copies = lvs.filter(({ name }) => name === newest).length;
+    if (copies === 0) await this.take();
+    if (copies < 2) await this.send();
+    this.arrived = this.taken;
+    await this.assertEqual();
+    await removeLvs(
+      host,
+      lvs.filter(({ name }) => name !== `${this.prefix}part` && name !== newest),
+    );
+  }
+
   /** Compares the last complete version byte by byte, without the product's code. */
   async assertEqual(): Promise<void> {
     await this.machine.sh(
       `lvchange -ay -K $1 $2
        cmp /dev/$1 /dev/$2; lvchange -an $1 $2`,
-      ...GROUPS.map((vg) => `${vg}/tmx_${this.arrived}`),
+      ...GROUPS.map((vg) => `${vg}/${this.prefix}${this.arrived}`),
     );
   }
 

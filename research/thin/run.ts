@@ -20,6 +20,7 @@ import {
 } from "./faults.ts";
 import { Machine } from "./machine.ts";
 import { Pair } from "./pair.ts";
+import { together } from "./together.ts";
 
 const TRIALS: Readonly<Record<string, (pair: Pair, count?: number) => Promise<void>>> = {
   copies,
@@ -30,6 +31,8 @@ const TRIALS: Readonly<Record<string, (pair: Pair, count?: number) => Promise<vo
   "kill-lvm": (pair) => insideLvm(pair, "kill"),
   "power-in-sync": duringSync,
   "power-in-writes": duringWrites,
+  "power-in-three": (pair, count) => together(pair, "power", count),
+  "kill-in-three": (pair, count) => together(pair, "kill", count),
   shield,
   reservations,
   advice,
