@@ -8,7 +8,7 @@ import { findJob } from "../../pve/replication/jobs.ts";
 import { rewireToLeave, settleOn } from "./cards.ts";
 import { needsRestart, restoreSettings, revertSettings } from "./failback.ts";
 import { planCopyBack } from "./full-copy.ts";
-import { changed, handOver, WRITTEN } from "./handover.ts";
+import { changed, handOver, settleHandover, WRITTEN } from "./handover.ts";
 import { isLinkedClone } from "./live.ts";
 import type { Migration } from "./plan.ts";
 import { outlastShutdown, shutDown } from "./shutdown.ts";
@@ -20,6 +20,8 @@ export interface Outcome {
   readonly failures: readonly unknown[];
   /** The guest was started without the settings that the failback was to restore. */
   readonly isUnrestored?: true;
+  /** When its downtime ended, by the monotonic clock. */
+  readonly endedMs?: number;
 }
 
 /**
@@ -58,7 +60,10 @@ export async function migrateDirectly(
     });
   } else {
     await shutDown(cluster, migration, onProgress);
-    outcome = await migrateAndStart(migration, () => migrateOffline(cluster, migration));
+    // An undo exchanges the disks before the start, which needs the handover to be over.
+    const startsFirst = migration.isHandover === true && !migration.failback?.switchData;
+    outcome = await migrateAndStart(migration, () => migrateOffline(cluster, migration, startsFirst));
+    if (startsFirst) await settleHandover(cluster, guest.id).catch((error: unknown) => failures.push(error));
   }
   // The old node has the other history.
   if (migration.failback?.switchData) return outcome;
@@ -125,7 +130,7 @@ async function start(
     state = await readState();
   }
   if (state !== "running") failures.push(failure);
-  return { node, state, failures };
+  return { node, state, failures, endedMs: clock.monotonic() };
 }
 
 /** If only the ssh connection failed, the migration is still running, and the guest cannot start until it ends. */
@@ -141,11 +146,15 @@ async function untilUnlocked(
   });
 }
 
-/** Migrates a guest that is off. */
-export async function migrateOffline(cluster: Cluster, migration: Migration): Promise<void> {
+/** Migrates a guest that is off. With `startsFirst`, the caller has to settle a handover. */
+export async function migrateOffline(
+  cluster: Cluster,
+  migration: Migration,
+  startsFirst = false,
+): Promise<void> {
   const { guest, source, target } = migration;
   await rewireToLeave(cluster, migration, false);
-  if (migration.isHandover) await handOver(cluster, migration);
+  if (migration.isHandover) await handOver(cluster, migration, startsFirst);
   else if (isLinkedClone(guest)) await migrateLinkedClone(cluster, migration);
   else await cluster.guests.migrate(source, guest, target.name, migration.fullCopy);
   await syncNode(target);

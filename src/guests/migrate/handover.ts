@@ -5,7 +5,8 @@
  * 2. The last changes are replicated, and the target makes the guest's disks from that version.
  * 3. The disks on the source are proven to be equal to it, and the guest is reassigned.
  * 4. The proof is repeated, now that nothing can start the guest on the source. If it fails, the guest goes back.
- * 5. `settleHandover` leaves only a replica on the node that does not have the guest, and ends the announcement.
+ * 5. `settleHandover` leaves only a replica on the node that does not have the guest, and ends the announcement. A guest
+ *    that was running is started before that, to shorten its downtime.
  *
  * The guest is never locked, and its node has current disks at every moment. After an interruption it can therefore be
  * started where it is, and the next run begins with step 5.
@@ -40,8 +41,8 @@ import { findJob } from "../../pve/replication/jobs.ts";
 import { removeOldCloudInit } from "./cloud-init.ts";
 import type { Migration } from "./plan.ts";
 
-/** Throws if the guest stays on the source, or if it has moved but step 5 has failed. */
-export async function handOver(cluster: Cluster, migration: Migration): Promise<void> {
+/** Throws if the guest stays on the source, or if it has moved but step 5 has failed. `startsFirst` leaves that to the caller. */
+export async function handOver(cluster: Cluster, migration: Migration, startsFirst = false): Promise<void> {
   const { guest, source, target } = migration;
   await settleHandover(cluster, guest.id);
   // An undo has chosen the name of its own saved state already.
@@ -53,7 +54,11 @@ export async function handOver(cluster: Cluster, migration: Migration): Promise<
     await settleHandover(cluster, guest.id).catch(() => undefined);
     throw error;
   });
-  await settleHandover(cluster, guest.id);
+  if (!startsFirst) return settleHandover(cluster, guest.id);
+  const arrived = await readSetup(await cluster.config(), guest.id);
+  await adaptConfig(cluster, target, arrived);
+  // Otherwise the source could boot after a power failure with the guest, and start it on its old disks.
+  await syncNode(source);
 }
 
 function announce(cluster: Cluster, guest: string, handover: Handover | undefined): Promise<void> {
@@ -121,7 +126,10 @@ export async function settleHandover(cluster: Cluster, id: string): Promise<void
   const isListed = (await readFailovers(cluster.here, id)).some((one) => nameOf(one) === nameOf(saved));
   if (guest.home === from && !isListed) await deleteSavedConfig(cluster.here, saved);
   const owner = await cluster.node(guest.home);
-  if (guest.home === to) await completeArrival(cluster, owner, guest, await readSavedConfig(owner, saved));
+  if (guest.home === to) {
+    await adaptConfig(cluster, owner, guest, await readSavedConfig(owner, saved));
+    await driver.promote(cluster, owner, guest);
+  }
   // A failover has taken over the volumes of its failed node.
   const failed = (await readOpenFailovers(cluster.here, id)).map(({ fromNode }) => fromNode);
   for (const name of [from, to]) {
@@ -139,12 +147,7 @@ export async function settleHandover(cluster: Cluster, id: string): Promise<void
 }
 
 /** A power failure may have come between the move of the configuration and its change. */
-async function completeArrival(
-  cluster: Cluster,
-  node: PveNode,
-  guest: GuestSetup,
-  before = "",
-): Promise<void> {
+async function adaptConfig(cluster: Cluster, node: PveNode, guest: GuestSetup, before = ""): Promise<void> {
   const { storages } = await cluster.config();
   const path = configPath(guest, node.name);
   const adapt = (text: string) =>
@@ -157,5 +160,4 @@ async function completeArrival(
       `match the configuration of guest ${guest.id} to its disks`,
       (old) => old && adapt(old),
     );
-  await driver.promote(cluster, node, guest);
 }

@@ -209,7 +209,7 @@ async function migrateGuest(
   if (!isOnTarget || needsRestart(failback) || isTakenFromHa(migration)) await record();
   const beganMs = clock.monotonic();
   const outcome = await migrateRunning(cluster, migration, haState, limitMbit, onProgress);
-  const tookMs = clock.monotonic() - beganMs;
+  const tookMs = (outcome.endedMs ?? clock.monotonic()) - beganMs;
   // Otherwise either node could boot after a power failure with the guest in its old place.
   if (outcome.state === "running" && outcome.node !== source.name)
     await Promise.all([source, target].map(syncNode));

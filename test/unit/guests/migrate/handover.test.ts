@@ -28,6 +28,7 @@ for (const kind of ["vm", "ct"] as const)
     before(sim, /shutdown 100/, () => writes.push(...sim.write("100")));
     await migrate(sim);
     expectOrder(sim, /volumes.pl send/, /shutdown 100/, PROMOTION, REASSIGNMENT, /start 100/);
+    expectOrder(sim, /start 100/, /^pve1: .*lvremove -f pve\/vm-100/);
     await expectSettled(sim, "pve2", "pve1", writes);
     await migrate(sim, { target: "pve1" });
     await expectSettled(sim, "pve1", "pve2", writes);
@@ -128,7 +129,7 @@ test("a stopped guest can be started after a kill at any change, and a second ru
 }, 600_000);
 
 for (const node of ["pve1", "pve2"])
-  for (const command of [/lvrename .*tmxnew_vm-100-disk-1/, REASSIGNMENT, /lvremove -f pve\/vm-100/])
+  for (const command of [/lvrename .*tmxnew_vm-100-disk-1/, REASSIGNMENT, /start 100/, /lvremove -f pve\/vm-100/])
     scenario(
       `a second run finishes after ${node} has lost its power at ${command}`,
       TWO_DISKS,
