@@ -1,6 +1,7 @@
 import { expect, test } from "bun:test";
 import { parsePasswords } from "../../../../src/links/discovery/passwords.ts";
-import { resolveHostname } from "../../../../src/membership/up/new-name.ts";
+import { resolveHostname, underNewName } from "../../../../src/membership/up/new-name.ts";
+import type { Decision } from "../../../../src/membership/up/rules.ts";
 import type { UpContext } from "../../../../src/membership/up/types.ts";
 import { renameInHosts } from "../../../../src/model/hosts-file.ts";
 import { PVE_REFERENCES } from "../../../../src/pve/node-references.ts";
@@ -63,4 +64,15 @@ test.each([
   };
   const resolved = await resolveHostname(context as unknown as UpContext);
   expect([resolved.join, peers.map(resolved.passwords.of)[0]]).toEqual([join, password]);
+});
+
+test("no other name is proposed if the namesake is offline, or if this host has a cluster of its own", async () => {
+  const own = { node: { name: "pve" }, membership: { kind: "member" } };
+  const context = { own, options: OPTIONS } as unknown as UpContext;
+  const against = (online: boolean) => {
+    const refusal = { why: "name taken", listed: { online }, cluster: { name: "home" } };
+    return underNewName(context, [], { kind: "refused", refusal } as unknown as Decision);
+  };
+  expect(await against(false)).toBe(context);
+  await expect(against(true)).rejects.toMatchObject({ code: "E_NAME_TAKEN" });
 });

@@ -1,121 +1,26 @@
 import { describe, expect, test } from "bun:test";
-import { problemsOf, UserError } from "../../../../src/errors.ts";
-import type { Ask } from "../../../../src/host/ui.ts";
 import { renumberWithRestart } from "../../../../src/membership/import/restart.ts";
-import { renameHost } from "../../../../src/membership/rename/rename.ts";
-import { finishInterruptedRun } from "../../../../src/membership/up/resume.ts";
-import type { UpOptions, UpUi } from "../../../../src/membership/up/types.ts";
 import { undo } from "../../../../src/membership/up/undo.ts";
-import { protectionAfterJoin } from "../../../../src/setup/before-join.ts";
 import { deviceNames } from "../../../sim/programs/linux.ts";
 import { logOutAll } from "../../../sim/programs/tailscale-login.ts";
-import {
-  killAtEachChange,
-  killAtSomeChanges,
-  type Simulator,
-  simulate,
-  type Work,
-} from "../../../sim/simulator.ts";
+import { killAtEachChange, type Simulator, simulate } from "../../../sim/simulator.ts";
 import type { SimNode } from "../../../sim/world.ts";
+import { codeOf, expectCluster, expectRefusal, fail } from "../up/simulated.ts";
+
 import {
-  codeOf,
-  expectCluster,
-  expectRefusal,
-  fail,
-  prepareHosts,
-  skipForecast,
-  upWork,
-} from "../up/simulated.ts";
-
-/* A node and a standalone host are both named pve1, and both run a guest 100 on LVM-thin. */
-
-const LAYOUT = { nodes: 1, standalone: 1, storage: "thin", isProtected: false } as const;
-const filesOf = (name: string) => ({
-  "/etc/hostname": `${name}\n`,
-  "/etc/hosts": `127.0.0.1 localhost\n192.168.1.12\t${name}.home.arpa ${name} # ours\n`,
-  "/etc/postfix/main.cf": `myhostname=${name}.home.arpa\n`,
-  "/root/.ssh/id_rsa.pub": `ssh-rsa AAAApve2 root@${name}\n`,
-  "/etc/pve/jobs.cfg": `vzdump: nightly\n\tschedule 21:00\n\tall 1\n\tnode ${name}\n`,
-  [`/etc/pve/nodes/${name}/host.fw`]: "[RULES]\nIN ACCEPT -p tcp -dport 2222\n",
-  [`/etc/pve/nodes/${name}/pveproxy-ssl.pem`]: "certificate",
-  [`/etc/pve/nodes/${name}/pveproxy-ssl.key`]: "key",
-  [`/var/lib/rrdcached/db/pve-node-9.0/${name}`]: "graphs",
-});
-
-async function namesakes(sim: Simulator, kind: "vm" | "ct" = "vm") {
-  const [first, host] = [sim.node("pve1"), sim.node("pve2")];
-  await sim.addGuest("100", { on: "pve1" });
-  await sim.addGuest("100", { on: "pve2", kind, config: "onboot: 1\n" });
-  await sim.addGuest("200", { on: "pve2", kind: "ct", config: "onboot: 1\n" });
-  skipForecast(sim);
-  const joins = prepareHosts(sim);
-  for (const path of host.find("/etc/pve/nodes/pve2")) {
-    host.write(path.replace("pve2", "pve1"), host.read(path));
-    host.write(path, undefined);
-  }
-  for (const [path, text] of Object.entries(filesOf("pve1"))) host.write(path, text);
-  host.name = "pve1";
-  host.sync();
-  // Commands run on the host, whatever its name is at the moment.
-  const byName = sim.node.bind(sim);
-  sim.node = (name) => (name === "host" ? host : byName(name));
-  return { first, host, joins };
-}
-
-const hooks: Pick<UpUi, "beforeJoin"> = {
-  beforeJoin: (joining) => protectionAfterJoin(joining.host, joining),
-};
-
-function join(sim: Simulator, more: Partial<UpOptions> = {}, ask?: Ask) {
-  const work = upWork(sim, { yes: !ask, join: "pve1", startWithoutQuorum: "off", ...more });
-  return sim.run(
-    "host",
-    (cluster, ui) => work({ ...cluster, here: { ...cluster.here, name: "host" } }, { ...ui, ...hooks }),
-    ask && { ask },
-  );
-}
-
-function answering(answer: boolean, meanwhile?: () => unknown) {
-  const questions: string[] = [];
-  const reply = async (question: string) => {
-    if (questions.push(question) === 1) await meanwhile?.();
-    return answer;
-  };
-  const none = async () => undefined;
-  return { questions, goOn: reply, typedYes: reply, choose: none, password: none };
-}
-
-const FLAGS = { rename: "pve2", renumber: true, restartGuests: true };
-const rename: Work<unknown> = ({ here }) => renameHost({ from: "pve1", to: "pve2" }).do(here, () => {});
-const resume = (sim: Simulator, name?: string) =>
-  sim.run("host", ({ here }, ui) =>
-    finishInterruptedRun(here, { yes: true, dryRun: false, rename: name }, ui),
-  );
-const running = (host: SimNode) => [...host.running.keys()].sort();
-const adviceOf = (run: Promise<unknown>) =>
-  run.then(
-    () => "",
-    (error) =>
-      error instanceof UserError
-        ? problemsOf(error)
-            .map((one) => `${one.message}: ${one.fix}`)
-            .join("\n")
-        : `${error}`,
-  );
-
-function expectNamed(host: SimNode, name: string, except = /^$/): void {
-  expect([host.name, host.formerName, host.list("/etc/pve/nodes")]).toEqual([name, undefined, [name]]);
-  for (const [path, text] of Object.entries(filesOf(name)))
-    if (!except.test(path)) expect([path, host.read(path)]).toEqual([path, text]);
-  expect(host.db.guests.size).toBe(2);
-  expect([...host.files.keys()].filter((path) => /rename\.(?:json|service)/.test(path))).toEqual([]);
-}
-
-async function reboot(sim: Simulator, host: SimNode): Promise<void> {
-  host.crash();
-  host.boot();
-  await sim.clock.sleep(60_000);
-}
+  adviceOf,
+  answering,
+  expectNamed,
+  FLAGS,
+  filesOf,
+  join,
+  LAYOUT,
+  namesakes,
+  reboot,
+  rename,
+  resume,
+  running,
+} from "./simulated.ts";
 
 describe("a join with the same name and the same VMID", () => {
   test.each(["vm", "ct"] as const)("takes one question, and restarts only the %s with that VMID", (kind) =>
@@ -198,6 +103,8 @@ describe("a join with the same name and the same VMID", () => {
   test.each([
     ["/etc/hosts", "192.168.1.50 pve2\n", "gives that name to"],
     ["/etc/pve/ha/resources.cfg", "ct: 200\n\tstate ignored\n", "HA"],
+    ["/etc/pve/ceph.conf", "[global]\n", "Ceph"],
+    ["/etc/cloud/cloud.cfg", "manage_etc_hosts: true\n", "cloud-init manages its name"],
     ["/etc/pve/sdn/fabrics.cfg", "ospf_node: core_pve1\n\tip 10.0.0.1\n", "fabric"],
     [
       "/etc/pve/storage.cfg",
@@ -212,6 +119,15 @@ describe("a join with the same name and the same VMID", () => {
       expectNamed(host, "pve1", /hosts/);
     }),
   );
+
+  test("takes a name that no node and no line of /etc/hosts has", () =>
+    simulate({ ...LAYOUT, standalone: 2 }, async (sim) => {
+      const { host } = await namesakes(sim);
+      sim.node("pve3").crash();
+      Object.assign(host.remember(deviceNames), { name: "pve1-1", hostname: "pve1" });
+      host.write("/etc/hosts", `${host.read("/etc/hosts")}192.168.1.50 pve2\n`);
+      expect(await adviceOf(join(sim))).toContain("--rename pve4 ");
+    }));
 
   test("leaves the guests running if it fails, and undo gives the name back", () =>
     simulate(LAYOUT, async (sim) => {
@@ -248,38 +164,43 @@ describe("a join with the same name and the same VMID", () => {
     }));
 });
 
-describe.each(["a kill", "a power failure"])("after %s at any change", (event) => {
-  test("of a rename, the guests run without the owner, and the next run finishes it", async () => {
-    const kills = await killAtSomeChanges(LAYOUT, async (sim, interrupted) => {
-      const { host } = await namesakes(sim);
-      await interrupted("host", rename);
-      if (event !== "a kill") await reboot(sim, host);
-      expect([host.isMounted, running(host)]).toEqual([true, ["100", "200"]]);
-      expect(host.read(`/etc/pve/nodes/${host.name}/host.fw`)).toContain("2222");
-      if (!(await resume(sim)) && host.name === "pve1") await sim.run("host", rename);
-      expectNamed(host, "pve2");
-    });
-    expect(kills).toBeGreaterThan(10);
-  }, 120_000);
+describe.each(["a kill", "a power failure", "a flush and a power failure"])(
+  "after %s at any change",
+  (event) => {
+    test("of a rename, the guests run without the owner, and the next run finishes it", async () => {
+      const kills = await killAtEachChange(LAYOUT, async (sim, interrupted) => {
+        const { host } = await namesakes(sim);
+        await interrupted("host", rename);
+        if (event.includes("flush")) host.sync();
+        if (event !== "a kill") await reboot(sim, host);
+        expect([host.isMounted, running(host)]).toEqual([true, ["100", "200"]]);
+        expect(host.read(`/etc/pve/nodes/${host.name}/host.fw`)).toContain("2222");
+        if (!(await resume(sim)) && host.name === "pve1") await sim.run("host", rename);
+        expectNamed(host, "pve2");
+      });
+      expect(kills).toBeGreaterThan(10);
+    }, 120_000);
 
-  test("of a renumbering, the next run starts the guest", async () => {
-    const step = renumberWithRestart(
-      "pve2",
-      [{ tool: "qm", from: 100, to: 101 }],
-      [{ id: "100", tool: "qm", to: 101 }],
-    );
-    const kills = await killAtEachChange(LAYOUT, async (sim, interrupted) => {
-      const { host } = await namesakes(sim);
-      await sim.run("host", rename);
-      await interrupted("host", ({ here }) => step.do(here, () => {}));
-      if (event !== "a kill") await reboot(sim, host);
-      await resume(sim);
-      expect(running(host)).toEqual([...host.db.guests.keys()].sort());
-      expect([running(host).length, await resume(sim)]).toEqual([2, false]);
-    });
-    expect(kills).toBeGreaterThan(5);
-  }, 120_000);
-});
+    test("of a renumbering, the next run starts the guest", async () => {
+      const step = renumberWithRestart(
+        "pve2",
+        [{ tool: "qm", from: 100, to: 101 }],
+        [{ id: "100", tool: "qm", to: 101 }],
+      );
+      const kills = await killAtEachChange(LAYOUT, async (sim, interrupted) => {
+        const { host } = await namesakes(sim);
+        await sim.run("host", rename);
+        await interrupted("host", ({ here }) => step.do(here, () => {}));
+        if (event.includes("flush")) host.sync();
+        if (event !== "a kill") await reboot(sim, host);
+        await resume(sim);
+        expect(running(host)).toEqual([...host.db.guests.keys()].sort());
+        expect([running(host).length, await resume(sim)]).toEqual([2, false]);
+      });
+      expect(kills).toBeGreaterThan(5);
+    }, 120_000);
+  },
+);
 
 describe("a rename that the owner has begun", () => {
   const edit = (host: SimNode) => {
