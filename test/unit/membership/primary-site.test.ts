@@ -11,6 +11,8 @@ import { recoverCluster } from "../../../src/membership/recover/recover.ts";
 import { removeFromCluster } from "../../../src/membership/remove/remove.ts";
 import { DROP_IN_FILES } from "../../../src/membership/steps/corosync-drop-in.ts";
 import { planAddressChange } from "../../../src/membership/up/change-address.ts";
+import { SECOND_VOTE_STATE } from "../../../src/model/records/before-join.ts";
+import { PROTECT_UNIT } from "../../../src/model/records/protection.ts";
 import { QDEVICE_STATE } from "../../../src/model/records/qdevice.ts";
 import { parseCorosyncConf, withVotes } from "../../../src/pve/corosync/conf.ts";
 import { LOCAL_CONF, MASTER_CONF } from "../../../src/pve/corosync/files.ts";
@@ -24,7 +26,7 @@ import {
   type Work,
 } from "../../sim/simulator.ts";
 import { errorOf, failing, failover, failPve1 } from "../guests/failover/on-simulator.ts";
-import { addKeysAndNames, confirmsAfter, expectRefusal } from "./simulated.ts";
+import { addKeysAndNames, confirmsAfter, expectInOrder, expectRefusal, when } from "./simulated.ts";
 import { codeOf, prepareHosts, runUp, skipForecast, upWork } from "./up/simulated.ts";
 
 const PAIR = { nodes: 2, namedSites: { home: ["pve1"], parents: ["pve2"] } };
@@ -37,6 +39,18 @@ const choose =
     setPrimarySite(cluster, site, { ...YES, yes }, ui);
 const votesOn = (sim: Simulator, name = "pve1") =>
   parseCorosyncConf(sim.node(name).read(MASTER_CONF) ?? "")?.nodes.map(({ votes }) => votes);
+
+const PUBLISHES = /write \/etc\/pve\/corosync\.conf/;
+
+/** Makes pve1's corosync report the votes of a primary site, whatever its file says, for this long. */
+function keepsCounting(sim: Simulator, ms: number): void {
+  const untilMs = sim.clock.now() + ms;
+  const stdout =
+    "Quorate: Yes\nExpected votes: 3\nTotal votes: 3\n0x00000001 2 100.64.0.1 (local)\n0x00000002 1 100.64.0.2\n";
+  sim.interceptors.push((line) =>
+    line === "pve1: corosync-quorumtool -siH" && sim.clock.now() < untilMs ? { stdout } : undefined,
+  );
+}
 
 async function quorateAlone(sim: Simulator): Promise<string[]> {
   await sim.partition("pve1");
@@ -62,8 +76,34 @@ test("a primary site is chosen, listed, moved and removed", () =>
     expect(await quorateAlone(sim)).toEqual([]);
   }));
 
-test("the plan says that waiting for quorum no longer keeps a guest from running twice", () =>
+test("a dry run changes nothing", () =>
   simulate(PAIR, async (sim) => {
+    await sim.run("pve1", (cluster, ui) => setPrimarySite(cluster, "home", { ...YES, dryRun: true }, ui));
+    expect(votesOn(sim)).toEqual([1, 1]);
+  }));
+
+test("the lock, a backup, the protection and the wait at boot all come before the second vote", () =>
+  simulate({ ...PAIR, isProtected: false }, async (sim) => {
+    await sim.run("pve2", choose("home"));
+    const protection = ["pve1", "pve2"].map((name) => new RegExp(`^${name}: write .*/${PROTECT_UNIT}`));
+    for (const guard of [/backups\/primary-site/, ...protection, /^pve1: write .*tailmox-await-peer/])
+      expectInOrder(sim.log, [/systemd-run .*tailmox-join-lock/, guard, PUBLISHES]);
+  }));
+
+test("the scripts of a newer tailmox on the primary are not replaced", () =>
+  simulate(PAIR, async (sim) => {
+    const [, [path]] = DROP_IN_FILES;
+    sim.node("pve1").write(path, "newer");
+    sim.interceptors.push((line) =>
+      line === "pve1: tailmox --version" ? { stdout: "tailmox 99.0.0\n" } : undefined,
+    );
+    await sim.run("pve2", choose("home"));
+    expect([votesOn(sim), sim.node("pve1").read(path)]).toEqual([[2, 1], "newer"]);
+  }));
+
+test("the plan says that waiting for quorum no longer keeps a guest from running twice, and that HA may fence", () =>
+  simulate(PAIR, async (sim) => {
+    await sim.addGuest("100", { on: "pve2", disks: ["shared"], ha: true });
     const shown: string[] = [];
     await sim.run("pve1", (cluster, ui) =>
       choose("home")(cluster, {
@@ -71,7 +111,7 @@ test("the plan says that waiting for quorum no longer keeps a guest from running
         progress: { ...ui.progress, plan: (_, __, losses) => void shown.push(...losses) },
       }),
     );
-    expect(shown.join()).toMatch(/both sites.*tailmox-wait-for-quorum/);
+    expect(shown.join()).toMatch(/both sites.*tailmox-wait-for-quorum.*HA is in use/);
   }));
 
 test.each([
@@ -81,6 +121,20 @@ test.each([
   [{ nodes: 2, namedSites: { home: ["pve1", "pve2"] } }, "home", /invalid value/],
 ])("%j refuses the primary site %s", (layout, site, message) =>
   simulate(layout, (sim) => expectRefusal(sim, () => sim.run("pve1", choose(site)), message)),
+);
+
+test.each([
+  ["provider:", "two_node: 1\n  provider:", /sets two_node/],
+  ["provider:", "auto_tie_breaker: 1\n  provider:", /sets auto_tie_breaker/],
+  ["quorum_votes: 1", "quorum_votes: 3", /set by hand/],
+  ["provider:", "two_node: 0\n  provider:", undefined],
+])("if %j has become %j in corosync.conf, the refusal is %p", (old, edited, message) =>
+  simulate(PAIR, async (sim) => {
+    sim.node("pve1").write(MASTER_CONF, sim.node("pve1").read(MASTER_CONF)?.replace(old, edited));
+    const run = () => sim.run("pve1", choose("parents"));
+    if (message) await expectRefusal(sim, run, message);
+    else expect(await run()).toBe("changed");
+  }),
 );
 
 test("a QDevice that would be put back beside the second vote has to be removed first", () =>
@@ -118,6 +172,30 @@ describe("both nodes never have a second vote", () => {
       sim.node("pve1").write(LOCAL_CONF, old);
       expect(await errorOf(sim.run("pve2", choose("parents")))).toMatchObject({ code: "E_VOTE" });
       expect(votesOn(sim)).toEqual([1, 1]);
+    }));
+
+  test.each([
+    [10_000, [1, 2]],
+    [600_000, [1, 1]],
+  ])("if the other node's corosync keeps counting it for %i ms, the votes end as %j", (ms, votes) =>
+    simulate(HOME, async (sim) => {
+      keepsCounting(sim, ms);
+      await errorOf(sim.run("pve2", choose("parents")));
+      expect(votesOn(sim)).toEqual(votes);
+    }),
+  );
+
+  test("its removal is no success while a node still counts it", () =>
+    simulate(HOME, async (sim) => {
+      keepsCounting(sim, 600_000);
+      expect(await errorOf(sim.run("pve2", choose(undefined)))).toMatchObject({ code: "E_VOTE" });
+    }));
+
+  test("the primary keeps it if the other node has failed since the plan", () =>
+    simulate(HOME, async (sim) => {
+      const ask = confirmsAfter(() => sim.crash("pve2"));
+      const error = await errorOf(sim.run("pve1", choose(undefined, false), { ask }));
+      expect([error, votesOn(sim)]).toMatchObject([{ code: "E_CLUSTER_NOT_WHOLE" }, [2, 1]]);
     }));
 
   test("it is not given while the other node cannot flush its disk", () =>
@@ -169,6 +247,36 @@ describe("the second vote goes", () => {
       await runUp(sim, "pve3");
       expect(votesOn(sim)).toEqual([2, 1, 1]);
     }));
+
+  test("when up is run again after a node has failed while it was being taken", () =>
+    simulate({ ...HOME, standalone: 1 }, async (sim) => {
+      skipForecast(sim);
+      prepareHosts(sim);
+      when(sim, /systemd-run .*is changing the primary site/, () => sim.node("pve2").crash());
+      await codeOf(runUp(sim, "pve3"));
+      expect(votesOn(sim)).toEqual([2, 1, 1]);
+      await sim.boot("pve2");
+      await runUp(sim, "pve3");
+      expect(votesOn(sim)).toEqual([1, 1, 1]);
+    }));
+
+  test.each([
+    ["the cluster has two nodes again", { nodes: 2 }, "pve1"],
+    ["the cluster has got a QDevice", { nodes: 4, qdevice: true }, "pve1"],
+    ["a node is off", { nodes: 4 }, "pve1"],
+    ["the node in it has left", { nodes: 3 }, "gone"],
+  ])("not by the record of an old join if %s", (what, layout, node) =>
+    simulate({ ...layout, primary: "pve1" }, async (sim) => {
+      skipForecast(sim);
+      prepareHosts(sim);
+      await sim.run("pve2", (cluster) =>
+        cluster.state(SECOND_VOTE_STATE).update({ what: "record a join", undo: "nothing" }, () => ({ node })),
+      );
+      if (what === "a node is off") await sim.crash("pve4");
+      expect(await codeOf(runUp(sim, "pve2"))).toBe(what === "a node is off" ? "E_VERIFY_FAILED" : undefined);
+      expect(votesOn(sim)?.[0]).toBe(2);
+    }),
+  );
 
   test("by doctor's advice if a join has left it", () =>
     simulate({ nodes: 3, primary: "pve1" }, async (sim) => {
@@ -246,11 +354,13 @@ describe("a guest that must never run twice", () => {
 
 test("the primary keeps what it has written while its new address cut it off", () =>
   simulate(HOME, async (sim) => {
+    await sim.addGuest("100", { disks: ["shared"], ha: true });
     const [home, listed] = [sim.node("pve1"), "100.64.0.77"];
     home.write(MASTER_CONF, home.read(MASTER_CONF)?.replace(home.address, listed));
     splitCorosync(sim, ["pve1"], ["pve2"]);
     for (const node of sim.nodes) node.expectedVotes = undefined;
     home.write("/etc/pve/notes", "written alone");
+    sim.log.length = 0;
     await sim.run("pve1", async (cluster) => {
       const refusal = {
         why: "address changed",
@@ -267,6 +377,8 @@ test("the primary keeps what it has written while its new address cut it off", (
     });
     expect(sim.node("pve2").read(MASTER_CONF)).toContain(home.address);
     expect([votesOn(sim), sim.node("pve2").read("/etc/pve/notes")]).toEqual([[2, 1], "written alone"]);
+    for (const name of ["pve1", "pve2"])
+      expectInOrder(sim.log, [/disarm-ha/, new RegExp(`^${name}: systemctl restart corosync`), PUBLISHES]);
   }));
 
 describe.each(["zfs", "thin"] as const)("on %s", (storage) => {

@@ -176,6 +176,17 @@ test("--yes leaves a setting that is off alone, and does not choose to start gue
     expect(await settingsOf(sim)).toEqual(before);
   }));
 
+test("only the owner makes the first host the primary site, and not after choosing a QDevice", () =>
+  simulate(PAIR, async (sim) => {
+    const skip = only("primary-site");
+    const votes = () => sim.nodes.map(({ db, name }) => db.votesOf([name]));
+    await runSetup(sim, { skip, guide: owner(sim), yes: true });
+    await runSetup(sim, { skip, guide: owner(sim), qdevice: "pve3" });
+    expect(votes()).toEqual([1, 1]);
+    expect(await runSetup(sim, { skip, guide: owner(sim) })).toMatchObject({ "primary-site": "done" });
+    expect(votes()).toEqual([2, 1]);
+  }));
+
 test("damaged settings are an error, and do not make every stage look missing", () =>
   simulate(PAIR, async (sim) => {
     sim.node("pve1").write(SETTINGS_STATE.path, "{");

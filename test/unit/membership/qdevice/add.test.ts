@@ -1,4 +1,5 @@
 import { describe, expect, test } from "bun:test";
+import { problemsOf } from "../../../../src/errors.ts";
 import type { Ui } from "../../../../src/host/ui.ts";
 import { addQdevice } from "../../../../src/membership/qdevice/qdevice.ts";
 import type { Cluster } from "../../../../src/model/cluster.ts";
@@ -7,6 +8,7 @@ import { MASTER_CONF } from "../../../sim/database.ts";
 import { failEachCommand } from "../../../sim/fail-each.ts";
 import { addQdeviceHost, installPackage } from "../../../sim/programs/qdevice.ts";
 import { killAtEachChange, type Layout, type Simulator, simulate } from "../../../sim/simulator.ts";
+import { errorOf, failing } from "../../guests/failover/on-simulator.ts";
 import { confirmsAfter, expectInOrder, expectRefusal, when } from "../simulated.ts";
 
 const PAIR = { nodes: 2, standalone: 1, isProtected: false };
@@ -340,6 +342,33 @@ describe("with a primary site", () => {
         expect(await sim.run("pve1", add()).catch((error) => error.message)).toContain("rolled back");
         await sim.crash("pve2");
         expect(sim.node("pve1").votes).toEqual({ present: 2, expected: 3, device: false });
+      },
+      { primary: "pve1" },
+    ),
+  );
+
+  test(
+    "the second vote does not come back beside a QDevice that has stayed in corosync.conf",
+    on(
+      async (sim) => {
+        failing(sim, /systemctl enable corosync-qdevice/);
+        await errorOf(sim.run("pve1", add()));
+        expect(sim.node("pve1").votes).toMatchObject({ expected: 3, device: true });
+      },
+      { primary: "pve1" },
+    ),
+  );
+
+  test(
+    "the owner is told if the second vote cannot be given back",
+    on(
+      async (sim, qnetd) => {
+        when(sim, /systemctl enable corosync-qdevice/, () => {
+          Object.assign(qnetd, { isBlocked: () => true });
+          failing(sim, /^pve2: sync/);
+        });
+        const problems = await sim.run("pve1", add()).then(() => [], problemsOf);
+        expect(problems.at(-1)?.fix).toContain("tailmox config set primary-site pve1");
       },
       { primary: "pve1" },
     ),

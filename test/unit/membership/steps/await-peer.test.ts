@@ -4,6 +4,7 @@ import { tmpdir } from "node:os";
 import { dirname, join } from "node:path";
 import { run } from "../../../../src/host/run.ts";
 import script from "../../../../src/membership/steps/await-peer.sh" with { type: "text" };
+import { DROP_IN_FILES } from "../../../../src/membership/steps/corosync-drop-in.ts";
 
 const NEVER = 999;
 /** The times are seconds after the start of corosync on pve1. */
@@ -22,6 +23,7 @@ test.each<[string, Partial<typeof USUAL>, number]>([
   ["until the other node is online", {}, 5],
   ["until pmxcfs has synchronised", { writableAt: 6 }, 8],
   ["until the other node's changes are back", { markAt: 20 }, 22],
+  ["for each period of the other node", { markAt: 20, ssh: "echo pve2_1.last; echo pve1_1.last" }, 22],
   ["for no changes if the other node has never been alone", { ssh: "exit 2", markAt: NEVER }, 5],
   ["to its limit if the other node cannot be asked", { ssh: "exit 255" }, 90],
   ["to its limit for a node that answers only SSH", { onlineAt: NEVER }, 90],
@@ -30,6 +32,7 @@ test.each<[string, Partial<typeof USUAL>, number]>([
   ["only on the primary", { votes: [1, 2] }, 0],
   ["only in a cluster of two", { votes: [2, 1, 1] }, 0],
   ["only without a QDevice", { device: "device {\n}\n" }, 0],
+  ["although a QDevice is commented out", { device: "# was { name: qnetd }\n" }, 5],
   ["only at boot", { state: "running" }, 0],
 ])("the script waits %s", async (_, differences, seconds) => {
   const { votes, device, state, answers, onlineAt, writableAt, markAt, ssh } = { ...USUAL, ...differences };
@@ -62,4 +65,16 @@ test.each<[string, Partial<typeof USUAL>, number]>([
   } finally {
     await rm(root, { recursive: true });
   }
+});
+
+test("the drop-in holds the guests back for the whole wait, and neither script can stop corosync", () => {
+  const [[fetchPath], [awaitPath], [, dropIn]] = DROP_IN_FILES;
+  const value = (key: string) => new RegExp(`^${key}=(.*)$`, "m").exec(dropIn)?.[1] ?? "";
+  const [program, limitS, ...command] = value("ExecStartPost").split(" ");
+  expect(value("Before").split(" ")).toContain("pve-guests.service");
+  // systemd ignores the failure of a command that begins with a hyphen.
+  expect([value("ExecStartPre"), program]).toEqual([`-/bin/sh ${fetchPath}`, "-/usr/bin/timeout"]);
+  expect(command).toEqual(["/bin/sh", awaitPath]);
+  expect(Number(limitS)).toBeGreaterThan(90);
+  expect(Number(value("TimeoutStartSec"))).toBeGreaterThan(Number(limitS));
 });
