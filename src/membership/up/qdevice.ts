@@ -60,9 +60,7 @@ export async function planQdeviceOfUp(
   const after = [...withoutPrimary(decision.cluster), { name: own.node.name, votes: 1, online: true }];
   const shells = memberShells(decision.cluster, known);
   const plan = await planQdevice(openCluster(member), after, [...shells, host]);
-  const primary = members.some(({ name }) => sameName(name, own.node.name))
-    ? undefined
-    : primaryOf(members, qdevice);
+  const primary = primaryOf(members, qdevice);
   if (primary) {
     const last = [takeSecondVote(cluster, primary.name, known, own.node.name)];
     return { ...NOTHING, first: [recordSecondVote(primary.name)], last };
