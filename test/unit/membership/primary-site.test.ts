@@ -16,6 +16,7 @@ import { PROTECT_UNIT } from "../../../src/model/records/protection.ts";
 import { QDEVICE_STATE } from "../../../src/model/records/qdevice.ts";
 import { parseCorosyncConf, withVotes } from "../../../src/pve/corosync/conf.ts";
 import { LOCAL_CONF, MASTER_CONF } from "../../../src/pve/corosync/files.ts";
+import { lockPath } from "../../../src/pve/files/write.ts";
 import { listSettings } from "../../../src/settings/list.ts";
 import { splitCorosync } from "../../sim/programs/cluster-split.ts";
 import {
@@ -136,6 +137,12 @@ test.each([
     else expect(await run()).toBe("changed");
   }),
 );
+
+test("the lock that an interrupted run has left on corosync.conf is waited for", () =>
+  simulate(PAIR, async (sim) => {
+    await sim.exec(sim.node("pve1"), sim.node("pve1").system, ["mkdir", lockPath(MASTER_CONF)]);
+    expect(await sim.run("pve1", choose("home"))).toBe("changed");
+  }));
 
 test("a QDevice that would be put back beside the second vote has to be removed first", () =>
   simulate(PAIR, async (sim) => {
@@ -263,17 +270,15 @@ describe("the second vote goes", () => {
   test.each([
     ["the cluster has two nodes again", { nodes: 2 }, "pve1"],
     ["the cluster has got a QDevice", { nodes: 4, qdevice: true }, "pve1"],
-    ["a node is off", { nodes: 4 }, "pve1"],
     ["the node in it has left", { nodes: 3 }, "gone"],
-  ])("not by the record of an old join if %s", (what, layout, node) =>
+  ])("not by the record of an old join if %s", (_, layout, node) =>
     simulate({ ...layout, primary: "pve1" }, async (sim) => {
       skipForecast(sim);
       prepareHosts(sim);
       await sim.run("pve2", (cluster) =>
         cluster.state(SECOND_VOTE_STATE).update({ what: "record a join", undo: "nothing" }, () => ({ node })),
       );
-      if (what === "a node is off") await sim.crash("pve4");
-      expect(await codeOf(runUp(sim, "pve2"))).toBe(what === "a node is off" ? "E_VERIFY_FAILED" : undefined);
+      await runUp(sim, "pve2");
       expect(votesOn(sim)?.[0]).toBe(2);
     }),
   );

@@ -11,6 +11,7 @@ const NEVER = 999;
 const USUAL = {
   votes: [2, 1],
   device: "",
+  comment: "",
   state: "starting",
   answers: true,
   onlineAt: 3,
@@ -32,12 +33,17 @@ test.each<[string, Partial<typeof USUAL>, number]>([
   ["only on the primary", { votes: [1, 2] }, 0],
   ["only in a cluster of two", { votes: [2, 1, 1] }, 0],
   ["only without a QDevice", { device: "device {\n}\n" }, 0],
-  ["although a QDevice is commented out", { device: "# was { name: qnetd }\n" }, 5],
+  ["whatever a comment says", { comment: "# was { name: pve }\n" }, 5],
   ["only at boot", { state: "running" }, 0],
 ])("the script waits %s", async (_, differences, seconds) => {
-  const { votes, device, state, answers, onlineAt, writableAt, markAt, ssh } = { ...USUAL, ...differences };
+  const { votes, device, comment, state, answers, onlineAt, writableAt, markAt, ssh } = {
+    ...USUAL,
+    ...differences,
+  };
   const root = await mkdtemp(join(tmpdir(), "await-peer-"));
-  const nodes = votes.map((count, index) => `node {\n name: pve${index + 1}\n quorum_votes: ${count}\n}\n`);
+  const nodes = votes.map(
+    (count, index) => `node {\n name: pve${index + 1}\n${comment} quorum_votes: ${count}\n}\n`,
+  );
   const files = {
     "etc/corosync/corosync.conf": `nodelist {\n${nodes.join("")}}\nquorum {\n${device}}\n`,
     "etc/pve/.members": '"pve1": { "id": 1, "online": 1},\n"pve2": { "id": 2, "online": 0}\n',
