@@ -22,6 +22,7 @@ import { add, drop, it, listTask, namesOn, open, sync, THIN, tag, takePoint, ver
 
 type Change = [what: string, change: (sim: Simulator) => unknown];
 const ID = { guest: "100", target: "pve2" };
+const PATH = "/etc/pve/nodes/pve1/qemu-server/100.conf";
 const DISK = "lvmthin:local-lvm/vm-100-disk-";
 const counts = (sim: Simulator) => sim.nodes.map(({ name }) => namesOn(sim, name).length);
 
@@ -62,6 +63,15 @@ test.each<Change>([
     expect(namesOn(sim, "pve2")).toHaveLength(2);
   }),
 );
+
+it("a removal leaves the replica of a guest that has been deleted", async (sim) => {
+  await add(sim, { running: false });
+  sim.node("pve1").write(PATH, undefined);
+  expect([await sim.run("pve1", removal), namesOn(sim, "pve2").length]).toEqual([
+    [expect.any(String), expect.any(String)],
+    2,
+  ]);
+});
 
 it("a removal that fails on the target leaves the source's versions", async (sim) => {
   await add(sim);
@@ -112,7 +122,16 @@ it("the versions of an earlier guest keep its VMID", async (sim) => {
   expect([versionsOn(sim, "pve1", "200").length, versionsOn(sim, "pve2").length]).toEqual([1, 1]);
 });
 
-const PATH = "/etc/pve/nodes/pve1/qemu-server/100.conf";
+it("an unfinished copy does not count as complete under the new VMID", async (sim) => {
+  await add(sim, { running: false, disks: ["local-lvm"] });
+  for (const path of namesOn(sim, "pve2")) renameLv(sim.node("pve2"), path, path.replace("tmx_", "tmxpart_"));
+  renameLv(sim.node("pve1"), "pve/vm-100-disk-0", "pve/vm-200-disk-0");
+  await sim.run("pve1", async (cluster) =>
+    renumber(cluster.here, [await cluster.node("pve2")], `${DISK}0`, "lvmthin:local-lvm/vm-200-disk-0"),
+  );
+  expect(versionsOn(sim, "pve2", "200")).toEqual([]);
+});
+
 const replaced = (text: string) => (sim: Simulator) => sim.node("pve1").write(PATH, text);
 
 test.each<[string, string, (sim: Simulator) => unknown]>([
@@ -137,6 +156,12 @@ it("only a node that takes part in a job keeps tailmox from being removed", asyn
   const ask = (name: string) => errorOf(sim.run(name, ({ here }) => assertNoThinJobs(here, name)));
   expect([await ask("pve2"), await ask("pve3")]).toMatchObject([{ code: "E_COPY_IN_THE_WAY" }, undefined]);
 });
+
+test("a job on ZFS does not keep tailmox from being removed", () =>
+  simulate({}, async (sim) => {
+    await sim.addGuest("100", { replicas: ["pve2"] });
+    expect(await sim.run("pve1", ({ here }) => assertNoThinJobs(here, "pve1"))).toBeUndefined();
+  }));
 
 it("a sync waits while the target is setting the former guest's replica aside", async (sim) => {
   await add(sim, { running: false });

@@ -12,11 +12,12 @@ import {
 import { DAMAGED_TAG } from "../../../../../src/model/disks/thin/layout.ts";
 import { readPair } from "../../../../../src/model/disks/thin/pair.ts";
 import { editFailovers } from "../../../../../src/model/records/failover-file.ts";
+import { FAILOVERS_FILE } from "../../../../../src/model/records/failover-format.ts";
 import { saveConfig } from "../../../../../src/model/records/saved-configs.ts";
 import { RESTORE_POINTS } from "../../../../../src/model/settings/keys.ts";
 import { type Simulator, simulate } from "../../../../sim/simulator.ts";
 import { createLv, renameLv, snapshotLv } from "../../../../sim/thin-pools.ts";
-import { errorOf, records } from "../../../guests/failover/on-simulator.ts";
+import { errorOf, expectOrder, records } from "../../../guests/failover/on-simulator.ts";
 import { set } from "../../../guests/restore/scheduled/on-simulator.ts";
 import { add, drop, it, listTask, namesOn, THIN, tag } from "./syncing.ts";
 
@@ -130,6 +131,12 @@ it("a replica is marked as saved only once its record survives a power failure",
   await sim.runUntilKilled("pve1", Number.POSITIVE_INFINITY, (cluster) => errorOf(save(cluster)));
   for (const { name } of sim.nodes) await sim.boot(name);
   expect(records(sim)).toHaveLength(1);
+  expectOrder(
+    sim,
+    new RegExp(FAILOVERS_FILE),
+    /sync --file-system \/var\/lib\/pve-cluster$/,
+    / --addtag tmx\.saved /,
+  );
 });
 
 test.each([

@@ -7,6 +7,7 @@ import { syncOnce } from "../../../../../src/model/disks/thin/run.ts";
 import { editFailovers } from "../../../../../src/model/records/failover-file.ts";
 import { saveConfig } from "../../../../../src/model/records/saved-configs.ts";
 import { editConfig } from "../../../../sim/programs/guest-tasks.ts";
+import { moveConfig } from "../../../../sim/programs/guests.ts";
 import { type Simulator, simulate } from "../../../../sim/simulator.ts";
 import {
   createLv,
@@ -170,6 +171,51 @@ it("another target's base is no point, and goes once that node has no job or has
   expect(syncsOn(sim, "pve1")).toHaveLength(1);
 });
 
+test.each([
+  ["a member whose job has ended", "100-thin1", "pve3"],
+  ["an initial sync to a node that has left", undefined, "gone"],
+])("the base for %s goes", (_, id, peer) =>
+  simulate(THIN, async (sim) => {
+    await add(sim);
+    await sim.run("pve1", (cluster) => syncOnce(cluster, { guest: "100", target: "pve3", id }));
+    tag(sim, "pve1", new RegExp(`${syncsOn(sim, "pve3")[0]?.name}`), `tmx.takenFor=${peer}`);
+    await sim.run("pve1", (cluster) => syncOnce(cluster, ID));
+    expect(syncsOn(sim, "pve1").map(({ takenFor }) => takenFor)).toEqual(["pve2"]);
+  }),
+);
+
+it("a replica without a job stays on a node on which the guest has never been", async (sim) => {
+  await add(sim);
+  await sim.run("pve1", sync("pve3"));
+  await sim.runJob(JOB);
+  expect(syncsOn(sim, "pve3")).toHaveLength(1);
+});
+
+it("a former node keeps its replica if a job has it as the target", async (sim) => {
+  await add(sim, { replicas: ["pve2", "pve3"] });
+  await owner(sim, "qm migrate 100 pve3 --online --with-local-disks");
+  await sim.wait(120_000);
+  tag(sim, "pve2", /^tmx/, "tmx.former=pve1");
+  await sim.runJob(JOB);
+  expect(replicaData(sim, "pve1")).toEqual(liveData(sim, "pve3"));
+});
+
+it("no version is taken for a target that has given the guest to another node", async (sim) => {
+  await add(sim);
+  const target = sim.node("pve2");
+  target.db = target.db.clone();
+  moveConfig(target, "100", "pve2");
+  expect([await sim.run("pve1", sync()), syncsOn(sim, "pve1").length]).toEqual(["busy", 1]);
+});
+
+it("a command may use the room that a job has to leave", async (sim) => {
+  await add(sim);
+  sim.write("100");
+  fillThinPool(sim.node("pve2"), { data: 0.905 });
+  await sim.run("pve1", (cluster) => syncOnce(cluster, ID, { purpose: "command" }));
+  expectCurrent(sim);
+});
+
 it("the base of an initial sync to another node stays, although it has no job yet", async (sim) => {
   await add(sim);
   await sim.run("pve1", sync("pve3"));
@@ -186,6 +232,8 @@ it("a point that cannot be sent fails the run, and one that is stopped ends it",
   transfers(sim);
   await sim.run("pve1", (cluster) => syncOnce(cluster, ID, { mustStop: async () => true }));
   expect([transfers(sim).length, pointsOn(sim, "pve2")]).toEqual([1, []]);
+  await sim.runJob(JOB);
+  expect(pointsOn(sim, "pve2")).toEqual(["0100", "0200"]);
 });
 
 it("the target keeps a point that only it still has, unless that is of an earlier guest", async (sim) => {
@@ -219,10 +267,12 @@ test.each<Change>([
 
 it("a former node is cleared when it returns, although the sync that names it was interrupted", async (sim) => {
   await add(sim);
+  // The node deletes its syncs by itself, but not its points.
+  await takePoint(sim, "0100");
+  const repair = failing(sim, /^pve2: lvm\.pl lvchange --addtag tmx\.former/);
   await owner(sim, "qm migrate 100 pve3 --online --with-local-disks");
   await sim.crash("pve1");
   await sim.wait(30_000);
-  const repair = failing(sim, /^pve2: lvm\.pl lvchange --addtag tmx\.former/);
   await errorOf(sim.runJob(JOB));
   repair();
   await sim.runJob(JOB);
@@ -272,6 +322,15 @@ it("a point is taken once, and none while the guest is locked or has no configur
   expect(await takePoint(sim, "0100")).toEqual(first);
   editConfig(sim.node("pve1"), "100", { lock: "backup" });
   expect([await takePoint(sim, "0200"), pointsOn(sim, "pve1")]).toEqual(["busy", ["0100"]]);
+});
+
+it("a guest without versions gets a point while its target is off", async (sim) => {
+  await add(sim);
+  drop(sim, "pve1", /^tmx/);
+  await sim.crash("pve2");
+  await sim.wait(30_000);
+  await takePoint(sim, "0100");
+  expect(pointsOn(sim, "pve1")).toEqual(["0100"]);
 });
 
 it("a point with a disk that is now skipped stays on its node", async (sim) => {

@@ -1,6 +1,7 @@
 /* LVM renames a volume that is in use, and deletes others before it fails at one. So each of these refuses first. */
 
-import { expect, test } from "bun:test";
+import { expect, spyOn, test } from "bun:test";
+import * as interrupt from "../../../../../src/host/interrupt.ts";
 import type { Cluster } from "../../../../../src/model/cluster.ts";
 import { deleteVolumes, renameVolume } from "../../../../../src/model/disks/thin/clones.ts";
 import { discardPresent } from "../../../../../src/model/disks/thin/discard.ts";
@@ -12,10 +13,11 @@ import { promote } from "../../../../../src/model/disks/thin/promote.ts";
 import { keepVolume } from "../../../../../src/model/disks/thin/saved.ts";
 import { editFailovers } from "../../../../../src/model/records/failover-file.ts";
 import { type FailoverRecord, nameOf } from "../../../../../src/model/records/failovers.ts";
-import type { DataSwitch } from "../../../../../src/model/records/switches.ts";
+import type { DataSwitch, RestoreSwitch } from "../../../../../src/model/records/switches.ts";
 import { readSetup } from "../../../../../src/pve/guests/guest.ts";
+import { moveConfig } from "../../../../sim/programs/guests.ts";
 import { type Simulator, simulate } from "../../../../sim/simulator.ts";
-import { createLv, lvOn, lvsOn } from "../../../../sim/thin-pools.ts";
+import { createLv, lvOn, lvsOn, snapshotLv } from "../../../../sim/thin-pools.ts";
 import { errorOf, failing } from "../../../guests/failover/on-simulator.ts";
 import { add, drop, it, namesOn, open, pointsOn, THIN, takePoint, versionsOn } from "./syncing.ts";
 
@@ -133,7 +135,32 @@ it("discarding deletes the later versions before the disks, and neither the want
   expect([pointsOn(sim, "pve1"), namesOn(sim, "pve1", /^vm-|^restoring/)]).toEqual([["0100", "0200"], []]);
 });
 
-it("saved data leaves another node only while it is closed, and is listed there until it is gone", async (sim) => {
+const restoreTo = (id: string | undefined, fields: Partial<RestoreSwitch>): RestoreSwitch => ({
+  ...switchTo(id),
+  ...{ kind: "restore", of: "100", point: "any", unswitched: [], mustStart: false },
+  ...fields,
+});
+
+it("a restore that discards the present disks keeps the clones that will replace them", async (sim) => {
+  await add(sim, { running: false });
+  const change = restoreTo(versionsOn(sim, "pve1")[0]?.id, { discard: "pending" });
+  await sim.run("pve1", (cluster) => gatherVolumes(cluster, change, undefined, () => undefined));
+  expect(namesOn(sim, "pve1", /^restoring/)).toHaveLength(2);
+});
+
+it("an exchange can be repeated, and saves a disk that stays only once", async (sim) => {
+  await add(sim, { running: false });
+  const { id } = versionsOn(sim, "pve1")[0] ?? {};
+  const change = restoreTo(id, {
+    disks: switchTo(id).disks.slice(0, 1),
+    unswitched: [`${POOL}/vm-100-disk-1`],
+  });
+  for (const _ of [1, 2]) await sim.run("pve1", exchange(change));
+  expect(namesOn(sim, "pve1", /^kept/)).toHaveLength(2);
+});
+
+/** Puts saved data on pve3, and returns the work that brings it to pve1. */
+async function addSavedElsewhere(sim: Simulator): Promise<Work> {
   await add(sim, { running: false });
   const savedDisks = [{ node: "pve3", dataset: `${POOL}/${KEPT}0`, bytes: 0 }];
   createLv(sim.node("pve3"), `pve/${KEPT}0`);
@@ -142,8 +169,22 @@ it("saved data leaves another node only while it is closed, and is listed there 
     ...{ pools: [POOL], savedDisks, jobs: [], cause: "detected", stage: "closed" },
   };
   await sim.run("pve1", ({ here }) => editFailovers(here, "note saved data", () => [record]));
-  const gather: Work = (cluster) =>
+  return (cluster) =>
     gatherVolumes(cluster, { ...switchTo(), source: nameOf(record) }, undefined, () => undefined);
+}
+
+it("saved data stays on its node if Ctrl-C comes between the disk and its snapshot", async (sim) => {
+  const gather = await addSavedElsewhere(sim);
+  snapshotLv(sim.node("pve3"), `pve/${KEPT}0`, `pve/snap_${KEPT}0_mine`);
+  using _stop = spyOn(interrupt, "stopAsked").mockImplementation(
+    () => namesOn(sim, "pve1", /^kept/).length > 0,
+  );
+  expect(await errorOf(sim.run("pve1", gather))).toMatchObject({ code: "E_INTERRUPTED" });
+  expect(namesOn(sim, "pve3", /kept/)).toHaveLength(2);
+});
+
+it("saved data leaves another node only while it is closed, and is listed there until it is gone", async (sim) => {
+  const gather = await addSavedElsewhere(sim);
   const { users } = lvOn(sim.node("pve3"), `pve/${KEPT}0`).lv;
   users.add(sim.node("pve3").system);
   await expectRefused(sim, gather);
@@ -160,6 +201,25 @@ it("a promotion sets no disk aside while another is open", async (sim) => {
   for (const disk of [0, 1]) createLv(sim.node("pve2"), `pve/vm-100-disk-${disk}`);
   open(sim, "pve2", /^vm-100-disk-1/);
   await expectRefused(sim, promoteOn("pve2"));
+});
+
+it("a promotion on the guest's own node is not blocked by the guest's own configuration", async (sim) => {
+  await add(sim, { running: false });
+  createLv(sim.node("pve2"), "pve/vm-100-disk-0");
+  moveConfig(sim.node("pve2"), "100", "pve2");
+  await sim.run("pve1", promoteOn("pve2"));
+  expect([/^vm-/, /^kept/].map((pattern) => namesOn(sim, "pve2", pattern).length)).toEqual([2, 1]);
+});
+
+it("a reversal that fails at a disk's snapshot saves that snapshot when it is repeated", async (sim) => {
+  await add(sim, { running: false, disks: ["local-lvm"] });
+  await sim.run("pve1", promoteOn("pve2"));
+  snapshotLv(sim.node("pve2"), "pve/vm-100-disk-0", "pve/snap_vm-100-disk-0_mine");
+  const repair = failing(sim, /lvrename .*snap_/);
+  await errorOf(sim.run("pve1", demoteTarget));
+  repair();
+  await sim.run("pve1", demoteTarget);
+  expect(namesOn(sim, "pve2", /^snap_/)).toEqual([expect.stringContaining("snap_kept-")]);
 });
 
 it("a promotion is not reversed while a disk is open, or on the guest's own node", async (sim) => {

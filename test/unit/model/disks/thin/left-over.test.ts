@@ -11,11 +11,12 @@ import {
   saveChanges,
 } from "../../../../../src/model/disks/thin/unreplicated.ts";
 import { editFailovers } from "../../../../../src/model/records/failover-file.ts";
+import { writeMigrationRecord } from "../../../../../src/model/records/migration.ts";
 import { type Simulator, simulate } from "../../../../sim/simulator.ts";
 import { createLv, fillThinPool, lvOn, lvsOn, snapshotLv } from "../../../../sim/thin-pools.ts";
 import { before, errorOf } from "../../../guests/failover/on-simulator.ts";
 import { reassign } from "../../../guests/replication/simulated.ts";
-import { add, drop, it, namesOn, open, THIN } from "./syncing.ts";
+import { add, drop, it, namesOn, open, sync, THIN } from "./syncing.ts";
 
 const SCOPE = { guest: "100", pools: ["lvmthin:local-lvm"] };
 const FAILOVER: Parameters<typeof saveChanges>[1] = {
@@ -122,6 +123,17 @@ it("a volume that was never replicated, or a cloud-init drive, is no reason for 
     const sides = await sidesOf(cluster);
     expect([...(await findLeftOver(sides.config, sides.failed))]).toEqual([]);
     expect(await compare(sides, SCOPE, undefined)).toMatchObject({ hasData: false });
+  });
+});
+
+it("the disks that a migration has made are not compared while it hands the guest over", async (sim) => {
+  await leave(sim);
+  const [nodes, nowMs] = [{ from: "pve1", to: "pve2" }, sim.clock.now()];
+  await sim.run("pve1", async (cluster) => {
+    const record = { schemaVersion: 1, ...nodes, way: "off", startedMs: nowMs } as const;
+    await writeMigrationRecord(cluster.here, "100", { ...record, handover: { ...nodes, savedMs: nowMs } });
+    expect(await compare(await sidesOf(cluster), SCOPE, undefined)).toBe("the guest is migrating");
+    expect([await sync()(cluster), sim.logged(/systemctl start .*compare/)]).toEqual(["busy", []]);
   });
 });
 

@@ -1,5 +1,6 @@
 import { expect, test } from "bun:test";
 import { syncOnce } from "../../../../../src/model/disks/thin/run.ts";
+import { readSavedConfig, saveConfig } from "../../../../../src/model/records/saved-configs.ts";
 import { RESTORE_POINTS } from "../../../../../src/model/settings/keys.ts";
 import { editSections } from "../../../../../src/pve/files/section-file.ts";
 import { acceptDefaults } from "../../../../everyday/simulated.ts";
@@ -7,7 +8,7 @@ import { DEFAULT_STORAGES, loadHome } from "../../../../sim/homes.ts";
 import { killAtSomeChanges, type Simulator, simulate } from "../../../../sim/simulator.ts";
 import { addThinStorage, createLv, fillThinPool, lvsOn } from "../../../../sim/thin-pools.ts";
 import { failback } from "../../../guests/failback/simulated.ts";
-import { errorOf, failover } from "../../../guests/failover/on-simulator.ts";
+import { before, errorOf, expectOrder, failover } from "../../../guests/failover/on-simulator.ts";
 import { on } from "../../../guests/failover/on-thin.ts";
 import { bringBack, failOverFrom } from "../../../guests/migrate/failed-over.ts";
 import { editConfig, migrate } from "../../../guests/migrate/simulated.ts";
@@ -17,6 +18,7 @@ import { set, timer } from "../../../guests/restore/scheduled/on-simulator.ts";
 import { nameOfKind } from "../../../guests/restore/thin/history.ts";
 import { byHand, dataOf, restoring } from "../../../guests/restore/with-points.ts";
 import { PAIR } from "./service/simulated.ts";
+import { open } from "./syncing.ts";
 import { addSsd, addTwin, expectOn, JOB, replicateTo, THIN, volidsOf, write } from "./twins.ts";
 
 function it(title: string, body: (sim: Simulator) => Promise<void>): void {
@@ -120,8 +122,8 @@ for (const next of ["sync", "failover"])
         await sim.wait(60_000);
         if (next === "sync") await sim.runJob(JOB);
         await failOverFrom(sim);
-        const before = next === "failover" && dataOf(sim).length === 1;
-        expectOn(sim, "pve2", before ? [["empty"]] : data);
+        const isOld = next === "failover" && dataOf(sim).length === 1;
+        expectOn(sim, "pve2", isOld ? [["empty"]] : data);
         const away = write(sim);
         await bringBack(sim);
         await sim.run("pve3", failback());
@@ -147,6 +149,40 @@ for (const way of ["its return", "the advised rename"])
     await sim.run("pve3", failover());
     expect([sim.runningOn("100").length, dataOf(sim)]).toEqual([1, data]);
   });
+
+const KEPT = "pve/kept-100-20260101-000000-vm-100-disk-0";
+
+for (const [what, block] of [
+  ["is open", (sim) => open(sim, "pve2", /^tmx/)],
+  ["is a disk that has not been saved", (sim) => createLv(sim.node("pve2"), "pve/vm-100-disk-0")],
+  ["appears during the renaming", (sim) => before(sim, /lvrename/, () => createLv(sim.node("pve2"), KEPT))],
+] satisfies [string, (sim: Simulator) => unknown][])
+  it(`such a twin does not get the name while a volume with it ${what}`, async (sim) => {
+    await addOnSsd(sim);
+    await addTwin(sim, "local-lvm");
+    block(sim);
+    expect(await errorOf(sim.runJob(JOB))).toMatchObject({
+      likely: expect.stringContaining("cannot rename the replica of scsi0"),
+    });
+  });
+
+it("the target has the second name on its disk before it renames the replica", async (sim) => {
+  await addOnSsd(sim);
+  await addTwin(sim, "local-lvm");
+  sim.log.length = 0;
+  await sim.runJob(JOB);
+  expectOrder(sim, /write .*storage/, /^pve2: sync /, /^pve2: lvm\.pl lvrename/);
+});
+
+it("a saved configuration that already has both twins keeps them apart", async (sim) => {
+  await addOnSsd(sim);
+  await addTwin(sim, "local-lvm");
+  const id = { guest: "100", point: "auto-20260105-0100" };
+  const text = "scsi0: ssd:vm-100-disk-0\nscsi1: local-lvm:vm-100-disk-0\n";
+  await sim.run("pve1", ({ here }) => saveConfig(here, id, text));
+  await sim.runJob(JOB);
+  expect(await sim.run("pve1", ({ here }) => readSavedConfig(here, id))).toBe(text);
+});
 
 it("a twin that is added at the other site comes home, although home has only one pool", async (sim) => {
   addBig(sim);

@@ -1,9 +1,12 @@
 import { expect } from "bun:test";
+import { readThin } from "../../../../../src/model/disks/thin/pools.ts";
+import { findRenames } from "../../../../../src/model/disks/thin/renamed.ts";
 import { RESTORE_POINTS } from "../../../../../src/model/settings/keys.ts";
+import { readSetup } from "../../../../../src/pve/guests/guest.ts";
 import { editConfig } from "../../../../sim/programs/guest-tasks.ts";
 import { slowLinks } from "../../../../sim/programs/zfs-streams.ts";
 import type { Simulator } from "../../../../sim/simulator.ts";
-import { addThinStorage } from "../../../../sim/thin-pools.ts";
+import { addThinStorage, createLv } from "../../../../sim/thin-pools.ts";
 import { said } from "../../../guests/failover/backed-up.ts";
 import { errorOf, failover } from "../../../guests/failover/on-simulator.ts";
 import { replicate, untilSynced } from "../../../guests/replication/simulated.ts";
@@ -193,3 +196,22 @@ for (const next of ["sync", "failover"])
     await sim.run("pve1", restoring(point));
     expect(liveData(sim, home)).toEqual(data);
   });
+
+it("a replica does not follow its slot to a new disk that the owner has put there", async (sim) => {
+  await add(sim, { running: false });
+  createLv(sim.node("pve1"), "pve/vm-100-disk-2");
+  editConfig(sim.node("pve1"), "100", { scsi1: disk(2) });
+  expect(await renamesOn(sim, "pve2")).toEqual([]);
+});
+
+it("the versions on the guest's own node keep the names of the disks that they were taken of", async (sim) => {
+  await add(sim, { running: false });
+  editConfig(sim.node("pve1"), "100", { scsi0: disk(1), scsi1: disk(0) });
+  expect(await renamesOn(sim, "pve1")).toEqual([]);
+});
+
+function renamesOn(sim: Simulator, node: string) {
+  return sim.run(node, async (cluster) =>
+    findRenames(await readThin(cluster.here), await readSetup(await cluster.config(), "100")),
+  );
+}

@@ -154,6 +154,14 @@ it("a third node with an older or an unknown tailmox is an obstacle", async (sim
   await expectRefusal(sim, "E_COPY_STORAGE", "pve1", replicate());
 });
 
+it("a third node with a newer tailmox is no obstacle", async (sim) => {
+  await add(sim, { replicas: [] });
+  sim.interceptors.push((line) =>
+    line === "pve3: tailmox --version" ? { stdout: "tailmox 99.0.0\n" } : undefined,
+  );
+  expect(await sim.run("pve1", replicate())).toMatchObject({ outcome: "queued" });
+});
+
 it("a target that is nearly full is refused", async (sim) => {
   await add(sim, { replicas: [] });
   fillThinPool(sim.node("pve2"), { data: 0.91 });

@@ -2,9 +2,10 @@ import { expect, test } from "bun:test";
 import { driver } from "../../../../../src/model/disks/disks.ts";
 import { DAMAGED_TAG } from "../../../../../src/model/disks/thin/layout.ts";
 import { readSetup } from "../../../../../src/pve/guests/guest.ts";
+import { withGuestLock } from "../../../../sim/programs/replication.ts";
 import { readTimes } from "../../../../sim/programs/thin-streams.ts";
 import { killAtSomeChanges, type Simulator } from "../../../../sim/simulator.ts";
-import { lvOn, removeLv } from "../../../../sim/thin-pools.ts";
+import { createLv, lvOn, removeLv } from "../../../../sim/thin-pools.ts";
 import { errorOf, failing, failover, records } from "../../../guests/failover/on-simulator.ts";
 import { addWritten, bootAndSave, expectSaved, it, JOB } from "../../../guests/failover/on-thin.ts";
 import { add, expectCurrent, namesOn, owner, sync, THIN } from "./syncing.ts";
@@ -109,4 +110,28 @@ it("the damage is recorded even if a sync gets in the way", async (sim) => {
   await damage(sim);
   const tags = namesOn(sim, "pve2").map((path) => lvOn(sim.node("pve2"), path).lv.tags);
   expect(tags).toEqual([expect.arrayContaining([DAMAGED_TAG])]);
+});
+
+it("each disk is compared with its own copy, and with the version that the replica has", async (sim) => {
+  await add(sim);
+  const repair = failing(sim, /^pve1: lvm.pl lvremove/);
+  sim.write("100");
+  await errorOf(sim.runJob(JOB));
+  repair();
+  expect(await verify(sim)).toBe("equal");
+  lvOn(sim.node("pve2"), namesOn(sim, "pve2", /disk-1/)[0] ?? "").data = ["rot"];
+  expect(await verify(sim)).toBe("different");
+});
+
+it("a sync that is under way is marked too, once it has made its copy of the damaged base", async (sim) => {
+  await add(sim, { disks: ["local-lvm"] });
+  const [base = ""] = namesOn(sim, "pve2");
+  const { tags } = lvOn(sim.node("pve2"), base).lv;
+  const copy = base.replace("tmx_", "tmxpart_").replace(/sync-\d+/, "sync-1");
+  const syncing = withGuestLock(sim.node("pve1"), "100", async () => {
+    await sim.wait(20_000);
+    createLv(sim.node("pve2"), copy, { tags: tags.map((tag) => tag.replace(/^tmx\.id=../, "tmx.id=00")) });
+  });
+  await Promise.all([damage(sim), syncing]);
+  expect(lvOn(sim.node("pve2"), copy).lv.tags).toContain(DAMAGED_TAG);
 });

@@ -1,7 +1,7 @@
 import { expect, test } from "bun:test";
 import { moveConfig } from "../../../../../sim/programs/guests.ts";
 import { createLv, fillThinPool } from "../../../../../sim/thin-pools.ts";
-import { failover } from "../../../../guests/failover/on-simulator.ts";
+import { failing, failover } from "../../../../guests/failover/on-simulator.ts";
 import { owner } from "../syncing.ts";
 import { MINUTE, ours, withReplica } from "./simulated.ts";
 
@@ -35,4 +35,17 @@ test("the versions of a guest that has no disks on its node stay", () =>
     fillThinPool(sim.node("pve2"), { data: 0.97 });
     await sim.wait(2 * MINUTE);
     expect(ours(sim, "pve2")).toHaveLength(1);
+  }));
+
+test("a replica stays while something cheaper could not be deleted", () =>
+  withReplica({}, async (sim) => {
+    await sim.addGuest("200", { on: "pve2" });
+    createLv(sim.node("pve2"), "pve/tmxpart_vm-300-disk-0_sync-1");
+    const repair = failing(sim, /lvremove .*tmxpart/);
+    fillThinPool(sim.node("pve2"), { data: 0.97 });
+    await sim.wait(2 * MINUTE);
+    expect(ours(sim, "pve2")).toHaveLength(2);
+    repair();
+    await sim.wait(MINUTE);
+    expect(ours(sim, "pve2")).toEqual([]);
   }));

@@ -1,15 +1,25 @@
 import { expect, spyOn, test } from "bun:test";
 import { listReplicas } from "../../../../../../src/guests/index.ts";
+import { formatState } from "../../../../../../src/host/state-file.ts";
 import { leaveCluster } from "../../../../../../src/membership/leave/leave.ts";
 import { mergeFile } from "../../../../../../src/model/merge/merge-file.ts";
+import { QUEUE_STATE } from "../../../../../../src/model/records/initial-syncs.ts";
+import { SWITCHES_STATE } from "../../../../../../src/model/records/switches.ts";
 import { THIN_UNIT } from "../../../../../../src/model/records/thin-pools.ts";
 import { THIN_JOBS_FILE } from "../../../../../../src/pve/files/job-files.ts";
-import { THIN_STATES_DIR } from "../../../../../../src/pve/replication/thin-state.ts";
+import {
+  THIN_STATES_DIR,
+  type ThinState,
+  updateThinState,
+} from "../../../../../../src/pve/replication/thin-state.ts";
 import { meters } from "../../../../../sim/meter.ts";
+import { splitCorosync } from "../../../../../sim/programs/cluster-split.ts";
 import { isActive, startUnit, stopUnit } from "../../../../../sim/programs/systemd.ts";
 import { offerKernel } from "../../../../../sim/programs/upgrade.ts";
 import { slowLinks } from "../../../../../sim/programs/zfs-streams.ts";
+import type { Simulator } from "../../../../../sim/simulator.ts";
 import { lvsOn } from "../../../../../sim/thin-pools.ts";
+import { before, failing } from "../../../../guests/failover/on-simulator.ts";
 import { editGuest, shell } from "../../../../guests/replication/auto/simulated.ts";
 import { remove, replicate, until } from "../../../../guests/replication/simulated.ts";
 import { reboots, upgrade } from "../../../../upgrade/simulated.ts";
@@ -223,4 +233,101 @@ test("an upgrade syncs the jobs of a node that it reboots", () =>
       expect(hasReached(sim, write)).toBe(true);
     },
     { storage: "thin" },
+  ));
+
+const ID = { guest: "100", target: "pve2" };
+
+test.each<[string, number, Partial<ThinState>]>([
+  ["the clock has been set back", -1_000, {}],
+  ["it has failed for days", 31, { fail_count: 100 }],
+  ["its target is back", 0, { fail_count: 100, wasOffline: true }],
+])("a job is due at once if %s", (_, minutesAgo, state) =>
+  withReplica({}, async (sim) => {
+    const [write] = sim.write("100");
+    const edit = () => ({ ...state, last_try: sim.seconds - 60 * minutesAgo });
+    await sim.run("pve1", ({ here }) => updateThinState(here, ID, edit));
+    await sim.wait(2 * MINUTE);
+    expect(hasReached(sim, write)).toBe(true);
+  }),
+);
+
+test.each<[string, (sim: Simulator) => unknown]>([
+  [
+    "it is paused",
+    (sim) => sim.run("pve1", ({ replication }) => replication.setEnabled(["100-thin0"], false)),
+  ],
+  [
+    "it is unknown whether its disks are being exchanged",
+    (sim) => sim.node("pve1").write(SWITCHES_STATE.path, "{"),
+  ],
+  [
+    "an initial sync has taken it over",
+    (sim) => {
+      const sizes = { datasets: [], sent: [], totalBytes: 0, leftBytes: 0, mbit: 1 };
+      const copies = [{ ...ID, ...sizes, askedMs: 0, stage: "sending" as const }];
+      sim
+        .node("pve1")
+        .write(
+          QUEUE_STATE.path,
+          formatState(QUEUE_STATE, { schemaVersion: 1, writtenMs: sim.clock.now(), copies }),
+        );
+    },
+  ],
+])("no run of a job is started while %s", (_, change) =>
+  withReplica({ schedule: "*/1" }, async (sim) => {
+    await change(sim);
+    sim.log.length = 0;
+    await sim.wait(3 * MINUTE);
+    expect(sim.logged(RUNS)).toEqual([]);
+  }),
+);
+
+test("a run that dies at once is not started more than twice a minute", () =>
+  withReplica({ schedule: "*/1" }, async (sim) => {
+    failing(sim, RUNS, 0);
+    sim.log.length = 0;
+    await sim.wait(5 * MINUTE);
+    expect(sim.logged(RUNS).length).toBeWithin(5, 11);
+  }));
+
+/** Ends the job of guest 100 behind the service's back, as another node would. */
+function dropJob(sim: Simulator): void {
+  const node = sim.node("pve1");
+  node.write(THIN_JOBS_FILE, node.read(THIN_JOBS_FILE)?.replace(/thin: 100-thin0\n(?:\t.*\n)*/, ""));
+}
+
+test.each([true, false])(
+  "snapshots without a job hold no other guest up, and go once they can (the job has run here: %p)",
+  (hasRun) =>
+    withReplica({}, async (sim) => {
+      await sim.addGuest("101", { replicas: ["pve2"], schedule: "*/1" });
+      const repair = failing(sim, /^pve1: .*lvremove .*vm-100/);
+      const state = `${THIN_STATES_DIR}/100.json`;
+      if (!hasRun) sim.node("pve1").write(state, undefined);
+      dropJob(sim);
+      await sim.wait(MINUTE);
+      const [write] = sim.write("101");
+      await sim.wait(2 * MINUTE);
+      expect(hasReached(sim, write)).toBe(true);
+      repair();
+      await sim.wait(2 * MINUTE);
+      expect(ours(sim, "pve1").filter((name) => name.includes("vm-100"))).toEqual([]);
+      expect(sim.node("pve1").read(state)).toBeUndefined();
+    }),
+);
+
+test("nothing is deleted for a job that was missing before the membership changed", () =>
+  withReplica(
+    {},
+    async (sim) => {
+      await sim.wait(2 * MINUTE);
+      dropJob(sim);
+      before(sim, /^pve1: .*\blvs\b/, () => {
+        splitCorosync(sim, ["pve1"], ["pve2"]);
+        for (const node of sim.nodes) node.expectedVotes = undefined;
+      });
+      await sim.wait(2 * MINUTE);
+      expect([sim.node("pve1").isQuorate, ours(sim, "pve1").length]).toEqual([false, 1]);
+    },
+    { ...PAIR, qdevice: false },
   ));

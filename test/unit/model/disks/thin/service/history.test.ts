@@ -1,0 +1,84 @@
+/* How restore points give way before a pool is in danger, and when its space is measured. */
+
+import { expect, test } from "bun:test";
+import { THIN_SAMPLES_STATE } from "../../../../../../src/model/records/space-samples.ts";
+import type { Simulator } from "../../../../../sim/simulator.ts";
+import { addThinStorage, fillThinPool, lvOn, thinPoolOn } from "../../../../../sim/thin-pools.ts";
+import { largeWrite } from "../../../../../sim/world.ts";
+import { namesOn, pointsOn, takePoint } from "../syncing.ts";
+import { findings, MINUTE, withReplica } from "./simulated.ts";
+
+const TIMES = ["0100", "0200", "0300", "0400", "0500"];
+
+/** Each point alone has 1 % of the pool. The guest has so much more data that it does not count as busy. */
+async function addPoints(sim: Simulator): Promise<void> {
+  const node = sim.node("pve1");
+  const share = (name: string, part: number) => [largeWrite(name, part * thinPoolOn(node).dataBytes)];
+  for (const time of TIMES) await takePoint(sim, time).then(() => sim.wait(1_000));
+  for (const path of namesOn(sim, "pve1", /_auto-/)) lvOn(node, path).data = share(path, 0.01);
+  for (const path of namesOn(sim, "pve1", /^vm-100/)) lvOn(node, path).data = share("live", 0.7);
+}
+
+test.each([
+  [0.86, true, 3, false],
+  [0.935, false, 2, false],
+  [0.935, true, 1, true],
+])(
+  "a pool that is %d full, with a running guest: %p, keeps the newest %i points, and reports a loss: %p",
+  (data, running, count, isReported) =>
+    withReplica({ running }, async (sim) => {
+      await addPoints(sim);
+      fillThinPool(sim.node("pve1"), { data });
+      await sim.wait(3 * MINUTE);
+      expect(pointsOn(sim, "pve1")).toEqual(TIMES.slice(-count));
+      expect(JSON.stringify(await findings(sim, /thin|pool/)).includes("deleted restore points")).toBe(
+        isReported,
+      );
+    }),
+);
+
+test.each([{ isReserved: true }, { fault: "needs_check" }])(
+  "no point is deleted in vain in a pool with %j",
+  (state) =>
+    withReplica({}, async (sim) => {
+      await addPoints(sim);
+      fillThinPool(sim.node("pve1"), { data: 0.87 });
+      Object.assign(thinPoolOn(sim.node("pve1")), state);
+      sim.log.length = 0;
+      await sim.wait(3 * MINUTE);
+      expect(sim.logged(/lvremove/)).toEqual([]);
+    }),
+);
+
+test("the points in another pool stay", () =>
+  withReplica({}, async (sim) => {
+    addThinStorage(sim, { id: "ssd", group: "ssd" });
+    await sim.addGuest("200", { disks: ["ssd"], replicas: ["pve2"] });
+    await addPoints(sim);
+    const pool = thinPoolOn(sim.node("pve1"), "ssd/data");
+    pool.otherData = 0.87 * pool.dataBytes;
+    await sim.wait(3 * MINUTE);
+    expect(pointsOn(sim, "pve1")).toEqual(TIMES);
+  }));
+
+test("for the metadata, whose gain cannot be measured, one point goes in each round", () =>
+  withReplica({}, async (sim) => {
+    await addPoints(sim);
+    fillThinPool(sim.node("pve1"), { metadata: 0.86 });
+    await sim.wait(MINUTE);
+    expect(pointsOn(sim, "pve1")).toEqual(TIMES.slice(1));
+  }));
+
+test.each([
+  [0.7, true],
+  [0.91, false],
+])("that a pool which is %d full is sampled, which delays deletions, is %p", (data, isSampled) =>
+  withReplica({ running: false }, async (sim) => {
+    fillThinPool(sim.node("pve1"), { data });
+    const hasSample = () => sim.node("pve1").has(THIN_SAMPLES_STATE.path);
+    await sim.wait(30 * MINUTE);
+    expect(hasSample()).toBe(false);
+    await sim.wait(35 * MINUTE);
+    expect(hasSample()).toBe(isSampled);
+  }),
+);
