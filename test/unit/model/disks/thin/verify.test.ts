@@ -8,7 +8,7 @@ import { killAtSomeChanges, type Simulator } from "../../../../sim/simulator.ts"
 import { createLv, lvOn, removeLv } from "../../../../sim/thin-pools.ts";
 import { errorOf, failing, failover, records } from "../../../guests/failover/on-simulator.ts";
 import { addWritten, bootAndSave, expectSaved, it, JOB } from "../../../guests/failover/on-thin.ts";
-import { add, expectCurrent, namesOn, owner, sync, THIN } from "./syncing.ts";
+import { add, drop, expectCurrent, namesOn, owner, sync, THIN, tag } from "./syncing.ts";
 
 const verify = (sim: Simulator) =>
   sim.run("pve2", async (cluster) =>
@@ -123,6 +123,13 @@ it("each disk is compared with its own copy, and with the version that the repli
   expect(await verify(sim)).toBe("different");
 });
 
+it("a replica that lacks one of the version's disks is not equal", async (sim) => {
+  await add(sim);
+  drop(sim, "pve2", /disk-1/);
+  tag(sim, "pve2", /^tmx/, "tmx.diskCount=1");
+  expect(await verify(sim)).toBe("different");
+});
+
 it("a sync that is under way is marked too, once it has made its copy of the damaged base", async (sim) => {
   await add(sim, { disks: ["local-lvm"] });
   const [base = ""] = namesOn(sim, "pve2");
@@ -130,7 +137,7 @@ it("a sync that is under way is marked too, once it has made its copy of the dam
   const copy = base.replace("tmx_", "tmxpart_").replace(/sync-\d+/, "sync-1");
   const syncing = withGuestLock(sim.node("pve1"), "100", async () => {
     await sim.wait(20_000);
-    createLv(sim.node("pve2"), copy, { tags: tags.map((tag) => tag.replace(/^tmx\.id=../, "tmx.id=00")) });
+    createLv(sim.node("pve2"), copy, { tags: tags.map((one) => one.replace(/^tmx\.id=../, "tmx.id=00")) });
   });
   await Promise.all([damage(sim), syncing]);
   expect(lvOn(sim.node("pve2"), copy).lv.tags).toContain(DAMAGED_TAG);

@@ -282,6 +282,20 @@ test.each<[string, (sim: Simulator) => unknown]>([
   }),
 );
 
+test("of two jobs that are due together, the one with the shorter schedule has a head start", () =>
+  withReplica({ schedule: "*/10" }, async (sim) => {
+    await sim.addGuest("101", { replicas: ["pve2"], schedule: "*/5" });
+    await sim.wait(10 * MINUTE - (sim.clock.now() % (10 * MINUTE)) - 1_000);
+    slowLinks.add(sim);
+    sim.write("101");
+    sim.log.length = 0;
+    const started = () => sim.logged(/systemd-run/).flatMap((line) => /sync-(\d+)/.exec(line)?.[1] ?? []);
+    await sim.wait(10_000);
+    expect(started()).toEqual(["101"]);
+    await sim.wait(20_000);
+    expect(started()).toEqual(["101", "100"]);
+  }));
+
 test("a run that dies at once is not started more than twice a minute", () =>
   withReplica({ schedule: "*/1" }, async (sim) => {
     failing(sim, RUNS, 0);
