@@ -4,6 +4,7 @@ import { expect, test } from "bun:test";
 import { thinDriver } from "../../../../../src/model/disks/thin/driver.ts";
 import { editFailovers } from "../../../../../src/model/records/failover-file.ts";
 import { readSetup } from "../../../../../src/pve/guests/guest.ts";
+import { LIST_THIN } from "../../../../../src/storage/thin/list.ts";
 import { editConfig } from "../../../../sim/programs/guest-tasks.ts";
 import { withGuestLock } from "../../../../sim/programs/replication.ts";
 import { slowLinks } from "../../../../sim/programs/zfs-streams.ts";
@@ -58,13 +59,15 @@ it("a guest's volumes are only its own, and say whether they are a replica or ha
   });
 });
 
-it("a pool has only the room that its metadata allows, and none once it needs a check", async (sim) => {
+it("a pool has only the room that its metadata allows, and none once it is read-only", async (sim) => {
   const free = async () =>
     (await sim.run("pve1", ({ here }) => thinDriver.space(here, [FIRST]))).get(POOL)?.freeBytes;
   const pool = thinPoolOn(sim.node("pve1"));
   fillThinPool(sim.node("pve1"), { metadata: 0.75 });
   expect(((await free()) ?? 0) / pool.dataBytes).toBeCloseTo(0.25);
-  pool.fault = "needs_check";
+  const listing = await sim.exec(sim.node("pve1"), sim.node("pve1").system, LIST_THIN);
+  const stdout = listing.replace("twi-aotz--", "twi-aotzM-");
+  sim.interceptors.push((line) => (line === `pve1: ${LIST_THIN.join(" ")}` ? { stdout } : undefined));
   expect(await free()).toBe(0);
 });
 

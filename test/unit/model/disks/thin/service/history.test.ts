@@ -10,12 +10,12 @@ import { findings, MINUTE, withReplica } from "./simulated.ts";
 
 const TIMES = ["0100", "0200", "0300", "0400", "0500"];
 
-/** Each point alone has 1 % of the pool. The guest has so much more data that it does not count as busy. */
-async function addPoints(sim: Simulator): Promise<void> {
+/** Each point alone has this part of the pool. The guest has so much more data that it does not count as busy. */
+async function addPoints(sim: Simulator, each = 0.01): Promise<void> {
   const node = sim.node("pve1");
   const share = (name: string, part: number) => [largeWrite(name, part * thinPoolOn(node).dataBytes)];
   for (const time of TIMES) await takePoint(sim, time).then(() => sim.wait(1_000));
-  for (const path of namesOn(sim, "pve1", /_auto-/)) lvOn(node, path).data = share(path, 0.01);
+  for (const path of namesOn(sim, "pve1", /_auto-/)) lvOn(node, path).data = share(path, each);
   for (const path of namesOn(sim, "pve1", /^vm-100/)) lvOn(node, path).data = share("live", 0.7);
 }
 
@@ -37,18 +37,21 @@ test.each([
     }),
 );
 
-test.each([{ isReserved: true }, { fault: "needs_check" }])(
-  "no point is deleted in vain in a pool with %j",
-  (state) =>
-    withReplica({}, async (sim) => {
-      await addPoints(sim);
-      fillThinPool(sim.node("pve1"), { data: 0.87 });
-      Object.assign(thinPoolOn(sim.node("pve1")), state);
-      sim.log.length = 0;
-      await sim.wait(3 * MINUTE);
-      expect(sim.logged(/lvremove/)).toEqual([]);
-    }),
-);
+test("what has given way to the guests counts for the limit of the history too", () =>
+  withReplica({}, async (sim) => {
+    await addPoints(sim, 0.032);
+    fillThinPool(sim.node("pve1"), { data: 0.905 });
+    await sim.wait(MINUTE);
+    expect(pointsOn(sim, "pve1")).toEqual(TIMES.slice(-3));
+  }));
+
+test("points that could give way cause no alert", () =>
+  withReplica({}, async (sim) => {
+    await addPoints(sim);
+    fillThinPool(sim.node("pve1"), { data: 0.83 });
+    await sim.wait(3 * MINUTE);
+    expect([pointsOn(sim, "pve1"), await findings(sim, /thin|pool/)]).toEqual([TIMES, []]);
+  }));
 
 test("the points in another pool stay", () =>
   withReplica({}, async (sim) => {
