@@ -11,6 +11,8 @@ import { assertNoThinJobs, planWatchRemoval } from "../../../../../src/model/dis
 import { type InitialSync, QUEUE_FILE } from "../../../../../src/model/records/initial-syncs.ts";
 import { GUEST_COPIES } from "../../../../../src/model/records/protection.ts";
 import { THIN_UNIT } from "../../../../../src/model/records/thin-pools.ts";
+import { THIN_JOBS_FILE } from "../../../../../src/pve/files/job-files.ts";
+import { editSections } from "../../../../../src/pve/files/section-file.ts";
 import { editConfig } from "../../../../sim/programs/guest-tasks.ts";
 import { moveConfig } from "../../../../sim/programs/guests.ts";
 import { isActive } from "../../../../sim/programs/systemd.ts";
@@ -151,6 +153,21 @@ test.each<[string, string, (sim: Simulator) => unknown]>([
   }),
 );
 
+it("a job that a failover has reversed does not end because its new node once deleted that VMID", async (sim) => {
+  await add(sim, { running: false });
+  listTask(sim, "pve1", "qmdestroy");
+  const node = sim.node("pve1");
+  const fate = await sim.run("pve1", async (cluster) => {
+    node.write(
+      THIN_JOBS_FILE,
+      editSections(node.read(THIN_JOBS_FILE) ?? "", () => ({ deletion: "pve2:none" })),
+    );
+    const config = await cluster.config();
+    return config.jobs[0] && fateOf(config, config.jobs[0], true);
+  });
+  expect(fate?.kind).toBe("changed");
+});
+
 it("only a node that takes part in a job keeps tailmox from being removed", async (sim) => {
   await add(sim);
   const ask = (name: string) => errorOf(sim.run(name, ({ here }) => assertNoThinJobs(here, name)));
@@ -228,14 +245,25 @@ test.each<[string, number, (sim: Simulator) => unknown]>([
   }),
 );
 
-it("a guest that is locked cannot be seeded", async (sim) => {
-  await add(sim, { replicas: [] });
-  editConfig(sim.node("pve1"), "100", { lock: "backup" });
-  const seeding = sim.run("pve1", async (cluster) =>
-    (await readReplica(cluster, await cluster.config(), ID)).beginSeed(),
-  );
-  expect(await errorOf(seeding)).toMatchObject({ code: "E_COPY_GUEST" });
-});
+test.each<Change>([
+  ["is locked", (sim) => editConfig(sim.node("pve1"), "100", { lock: "backup" })],
+  [
+    "has a sync that does not end",
+    (sim) =>
+      sim.interceptors.push((line) =>
+        /is-active tailmox-sync-100/.test(line) ? { stdout: "active\n" } : undefined,
+      ),
+  ],
+])("a guest that %s cannot be seeded", (_, change) =>
+  simulate(THIN, async (sim) => {
+    await add(sim);
+    change(sim);
+    const seeding = sim.run("pve1", async (cluster) =>
+      (await readReplica(cluster, await cluster.config(), ID)).beginSeed(),
+    );
+    expect(await errorOf(seeding)).toMatchObject({ code: "E_COPY_GUEST" });
+  }),
+);
 
 it("the watch over the pools stays for as long as its snapshots do", async (sim) => {
   await add(sim);
