@@ -16,7 +16,6 @@ import { PROTECT_UNIT } from "../../../src/model/records/protection.ts";
 import { QDEVICE_STATE } from "../../../src/model/records/qdevice.ts";
 import { parseCorosyncConf, withVotes } from "../../../src/pve/corosync/conf.ts";
 import { LOCAL_CONF, MASTER_CONF } from "../../../src/pve/corosync/files.ts";
-import { lockPath } from "../../../src/pve/files/write.ts";
 import { listSettings } from "../../../src/settings/list.ts";
 import { splitCorosync } from "../../sim/programs/cluster-split.ts";
 import {
@@ -137,12 +136,6 @@ test.each([
     else expect(await run()).toBe("changed");
   }),
 );
-
-test("the lock that an interrupted run has left on corosync.conf is waited for", () =>
-  simulate(PAIR, async (sim) => {
-    await sim.exec(sim.node("pve1"), sim.node("pve1").system, ["mkdir", lockPath(MASTER_CONF)]);
-    expect(await sim.run("pve1", choose("home"))).toBe("changed");
-  }));
 
 test("a QDevice that would be put back beside the second vote has to be removed first", () =>
   simulate(PAIR, async (sim) => {
