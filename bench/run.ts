@@ -20,6 +20,7 @@ const BENCHES: Readonly<Record<string, () => Promise<() => Promise<unknown>>>> =
   "thin-cpu": async () => (await import("./thin-cpu.ts")).benchThinCpu,
   "thin-speed": async () => (await import("./thin-speed.ts")).benchThinSpeed,
   failover: async () => (await import("./failover.ts")).benchFailover,
+  failback: async () => (await import("./failback.ts")).benchFailback,
   restore: async () => (await import("./restore.ts")).benchRestore,
   idle: async () => (await import("./idle/idle.ts")).benchIdle.bind(undefined, "zfs"),
   "idle-thin": async () => (await import("./idle/idle.ts")).benchIdle.bind(undefined, "thin"),
