@@ -1,7 +1,7 @@
 /**
  * The disks that a guest had on the failed node before it was restored from a backup elsewhere. Those on ZFS, and those on
  * LVM-thin of a guest with a job, are renamed like any whole disk. The others keep their names, and only the record's
- * `oldDisks` says that they are saved data.
+ * `oldDisks` says that they are saved data. That includes a disk on a NAS that was lost together with the node.
  */
 
 import { UserError } from "../errors.ts";
@@ -17,7 +17,7 @@ import { isCloudInitName } from "../storage/volume-names.ts";
 
 /**
  * Returns the record's disks that are not on ZFS, still exist, and that no guest uses or waits for. Throws E_TAKEOVER if
- * a storage cannot be listed, including one on ZFS whose pool is not imported yet.
+ * a local storage cannot be listed, including one on ZFS whose pool is not imported yet.
  */
 export async function readOldDisks(
   config: ClusterConfig,
@@ -25,15 +25,20 @@ export async function readOldDisks(
   { guest, oldDisks: disks = [] }: FailoverRecord,
 ): Promise<string[]> {
   if (disks.length === 0) return [];
+  const isOnShared = (volid: string) =>
+    config.storages.some((one) => isShared(one) && volid.startsWith(`${one.id}:`));
+  const users = disks.some(isOnShared) ? new Set([node.name, ...config.homes.values()]) : [node.name];
   const [files, left] = await Promise.all([
-    readConfigFiles(config.here, node.name),
+    Promise.all([...users].map((name) => readConfigFiles(config.here, name))).then((all) => all.flat()),
     readLeftVolumes(config, guest, node.name),
   ]);
   const inUse = files.flatMap(({ text }) => allVolumesOf(parseGuestConfig(text))).map(({ volid }) => volid);
   const found = [...Map.groupBy(disks, (volid) => storageOf(config.storages, volid))].map(
     async ([storage, own]) => {
-      if (!storage || isShared(storage) || !isConfiguredFor(storage, node.name)) return [];
+      if (!storage || !isConfiguredFor(storage, node.name)) return [];
       const listed = await listVolumes(node, node.name, storage.id);
+      // A NAS may return long after the node, or never, and nothing on it has to be saved.
+      if (typeof listed === "string" && isShared(storage)) return own;
       if (typeof listed === "string") {
         throw new UserError("E_TAKEOVER", `the storage "${storage.id}" on ${node.name} cannot be read`, {
           likely: listed,

@@ -260,7 +260,8 @@ function backupFields(
   if (planned?.source.kind !== "backup") return {};
   const disks = allVolumesOf(planned.guest).flatMap((volume) => {
     const storage = storageOf(config.storages, volume.volid);
-    return storage && !isShared(storage) && !isImage(volume) ? volume.volid : [];
+    const isReplaced = storage && (!isShared(storage) || planned.restore?.disks.has(volume.slot));
+    return isReplaced && !isImage(volume) ? volume.volid : [];
   });
   const { volid: backup } = planned.source.backup;
   return { backup, oldDisks: [...new Set(disks)], ...poolsToSearch(config, planned.guest.id, []) };

@@ -13,7 +13,14 @@ import { backupRoomNotes, chooseWithoutPoints, gainOf } from "../../model/versio
 import { type BackupOptions, readBackups } from "../../model/versions/backups.ts";
 import { savedDisks, type TargetOptions, tooLittleSpace } from "../../pve/guests/backup-target.ts";
 import { type Backup, backedUpDisks, type NodeBackups } from "../../pve/guests/backups.ts";
-import { disksOf, isCloudInit, type Settings, snapshotNames, volumesOf } from "../../pve/guests/config.ts";
+import {
+  disksOf,
+  isCloudInit,
+  type Settings,
+  snapshotNames,
+  systemDiskOf,
+  volumesOf,
+} from "../../pve/guests/config.ts";
 import type { GuestSetup } from "../../pve/guests/guest.ts";
 import { listVolumes } from "../../pve/guests/storage.ts";
 
@@ -105,12 +112,15 @@ export async function planRestores(
   return { restores, left };
 }
 
-/** A disk on a shared storage that the node can still reach stays attached, because its data is current. */
+/**
+ * A data disk on a shared storage that the node can still reach stays attached, because its data is current. The
+ * assessment has found the system disk lost, even if a test can still reach it.
+ */
 async function disksToRestore(host: Reader, { guest, node, backup, adjustments }: Wanted) {
   const disks = backedUpDisks(guest, backup);
   for (const { key, value } of adjustments) if (value === undefined) disks.delete(key);
   for (const { slot, volid, storage, isShared } of guest.disks) {
-    if (!isShared || !storage || !disks.has(slot)) continue;
+    if (!isShared || !storage || !disks.has(slot) || slot === systemDiskOf(guest)?.slot) continue;
     const volumes = await listVolumes(host, node, storage.id);
     if (typeof volumes !== "string" && volumes.has(volid)) disks.delete(slot);
   }
@@ -184,7 +194,7 @@ export function restoreRemarks(restore: Restore): string[] {
       : []),
     ...shared.map(({ slot, volid }) =>
       disks.has(slot)
-        ? `${node} cannot reach ${volid}, so ${slot} is restored too, and that volume is left as it is`
+        ? `${slot} is restored because ${node} cannot reach ${volid} in this outage. That volume is left as it is, with the newer data`
         : `${slot} is on shared storage and keeps its present data, which is newer than the backup`,
     ),
     ...(mayNotFit ? [`its disks may fill ${storageId}, which would stop or damage every guest on it`] : []),

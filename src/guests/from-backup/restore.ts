@@ -172,7 +172,7 @@ async function begin(cluster: Cluster, host: Host, restore: Restore, isTest: boo
   await removeUnit(host, record);
   await putRecord(cluster, record, record);
   await startUnit(host, record, [
-    ...spareRestoreCommand(record, isSet(restore.guest, "unprivileged")),
+    ...spareRestoreCommand(record, restore.backup.config, isSet(restore.guest, "unprivileged")),
     ...tags,
   ]);
   return record;

@@ -4,6 +4,8 @@ import { z } from "zod";
 import type { Argv, Reader } from "../../host/host.ts";
 import { pveshGet } from "../ask.ts";
 import { isGuestContent } from "../traits/content-types.ts";
+import { savedDisks } from "./backup-target.ts";
+import { disksOf, type GuestConfig, sizeOf } from "./config.ts";
 import { volumeName } from "./storage.ts";
 
 interface Restore {
@@ -19,11 +21,38 @@ interface Restore {
  * never say that it starts at boot. `qm create --archive` is qmrestore with settings that override the backup's.
  * `isUnprivileged` decides who owns a container's files, and so has to match the configuration that will run them.
  */
-export function spareRestoreCommand({ tool, vmid, backup, storage }: Restore, isUnprivileged: boolean): Argv {
+export function spareRestoreCommand(
+  { tool, vmid, backup, storage }: Restore,
+  saved: GuestConfig,
+  isUnprivileged: boolean,
+): Argv {
   const options = ["--storage", storage, "--onboot", "0", "--protection", "0"];
   return tool === "qm"
     ? ["qm", "create", vmid, "--archive", backup, ...options]
-    : ["pct", "restore", vmid, backup, ...options, "--unprivileged", isUnprivileged ? "1" : "0"];
+    : [
+        "pct",
+        "restore",
+        vmid,
+        backup,
+        ...options,
+        "--unprivileged",
+        isUnprivileged ? "1" : "0",
+        ...mountOptions(saved, storage),
+      ];
+}
+
+/**
+ * On its own, pct restore creates an empty volume of the full size for each mount point that the backup omits. If it is
+ * given the mount points, it creates only those.
+ */
+function mountOptions(saved: GuestConfig, storage: string): string[] {
+  const mounts = savedDisks(saved);
+  if (mounts.length === disksOf(saved).filter(({ storageId }) => storageId !== undefined).length) return [];
+  return mounts.flatMap((mount) => {
+    const options = [...mount.options].filter(([key]) => !["", "volume", "size"].includes(key));
+    const volume = `${storage}:${Math.ceil(sizeOf(mount) / 2 ** 20) / 1024}`;
+    return [`--${mount.slot}`, [volume, ...options.map(([key, value]) => `${key}=${value}`)].join(",")];
+  });
 }
 
 /** It deletes the disks that the VM's configuration names. */

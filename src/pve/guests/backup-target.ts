@@ -72,11 +72,7 @@ export function chooseTarget(
       fix: `add a storage for ${kind} to ${node}, such as LVM-thin or a directory`,
     };
   }
-  // pct restore also creates the mount points that the backup does not contain.
-  const disks = guest.tool === "qm" ? savedDisks(backup.config) : disksOf(backup.config);
-  const sizes = disks.map((disk) =>
-    disk.storageId === undefined && disk.role === "mount" ? 0 : sizeOf(disk),
-  );
+  const sizes = savedDisks(backup.config).map(sizeOf);
   const needBytes = Math.max(
     backup.bytes,
     sizes.reduce((sum, bytes) => sum + bytes, 0),

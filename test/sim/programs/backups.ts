@@ -1,5 +1,6 @@
 import { portsFor } from "../cards.ts";
 import type { Simulator } from "../simulator.ts";
+import { assertEnabledOn } from "../storage-config.ts";
 import { listStorages } from "../storage-status.ts";
 import {
   allocate,
@@ -15,7 +16,7 @@ import {
   storageOf,
   volidsOn,
 } from "../storages.ts";
-import { addThinStorage, thinPoolOf } from "../thin-pools.ts";
+import { addThinStorage } from "../thin-pools.ts";
 import { type Call, Exit, type Process, type Program, type SimNode, type World } from "../world.ts";
 import { giveWay } from "./give-way.ts";
 import { reserveForRestore } from "./guest-identity.ts";
@@ -123,6 +124,22 @@ function free(node: SimNode, volids: readonly string[]): string[] {
   });
 }
 
+/** If pct restore is given a mount point, it ignores those in the backup, whose files then land on the root disk. */
+function withGivenMounts({ config }: SimBackup, args: readonly string[]): string {
+  const given = args.flatMap((arg) => /^--(rootfs|mp\d+)$/.exec(arg)?.[1] ?? []);
+  if (given.length === 0) return config;
+  if (!given.includes("rootfs"))
+    throw new Exit("mount points configured, but 'rootfs' not set - aborting", 255);
+  const lines = given.map((key) => {
+    const [, storage, gib, rest = ""] =
+      /^([^:\s]+):(\d+(?:\.\d+)?)(,.*|)$/.exec(optionOf(args, key) ?? "") ?? [];
+    if (!storage || (key !== "rootfs" && !rest.includes(",mp=")))
+      throw new Exit(`${key}: invalid format`, 255);
+    return `${key}: ${storage}:new${rest},size=${Number(gib) * 1024}M\n`;
+  });
+  return config.replace(/^(?:rootfs|mp\d+):.*\n?/gm, "") + lines.join("");
+}
+
 async function restore(call: Call, volid: string, id: string): Promise<string> {
   const { world, node, args, sleep } = call;
   const vault = vaults.get(world);
@@ -156,12 +173,13 @@ async function restore(call: Call, volid: string, id: string): Promise<string> {
   );
   if (backup.firewall !== undefined) node.write(`/etc/pve/firewall/${id}.fw`, backup.firewall);
   const storage = optionOf(args, "storage") ?? "";
-  const config = withUid(backup.config).replace(DISK_LINE, (line, key, old, rest) => {
+  const config = withUid(withGivenMounts(backup, args)).replace(DISK_LINE, (line, key, old, rest) => {
     if (!isSimulated(node, old)) return line;
-    const isCloudInit = old.endsWith("cloudinit");
+    const isCloudInit = old.includes("-cloudinit");
     if (backup.isVm && !backup.disks.has(key) && !isCloudInit)
       return line.includes("backup=0") ? `#${line}` : line;
-    const made = isCloudInit ? `${storage}:vm-${id}-cloudinit` : nextVolid(node, storage, id, !backup.isVm);
+    const next = nextVolid(node, storage, id, !backup.isVm);
+    const made = isCloudInit ? next.replace(/disk-\d+/, "cloudinit") : next;
     if (findVolume(node, made)) throw new Exit(`${made} already exists`, 255);
     assertCopyFits(node, made, backup.disks.get(key) ?? []);
     allocate(node, made, { data: backup.disks.get(key) ?? ["empty"], snapshots: [] }, rest);
@@ -238,9 +256,10 @@ function answer(node: SimNode, vault: Vault, path: string, args: readonly string
       );
   }
   const storage = /^storage\/(.+)\/content$/.exec(path)?.[1] ?? "";
-  if (storage !== "local-zfs" && !thinPoolOf(node, storage)) return undefined;
+  if (!isSimulated(node, `${storage}:disk`) || optionOf(args, "content")) return undefined;
+  assertEnabledOn(node, storage);
   const id = optionOf(args, "vmid");
-  return volidsOn(node).flatMap((volid) =>
+  return [...volidsOn(node), ...node.world.shared.keys()].flatMap((volid) =>
     storageOf(volid) === storage && (!id || volid.includes(`-${id}-`)) ? { volid } : [],
   );
 }
@@ -289,12 +308,13 @@ export const overrides: Record<string, Program> = {
     if (id !== undefined && !node.remember(mountedContainers).delete(id)) throw new Exit("not mounted", 32);
     return id && "";
   },
-  "restore-rename.pl"({ node, args: [, ...names] }) {
+  "restore-rename.pl"({ node, args: [id, ...names] }) {
     for (let [volid, name] = names.splice(0, 2); volid && name; [volid, name] = names.splice(0, 2)) {
-      const [from, to] = [keyOf(node, volid), keyOf(node, volid).replace(/[^/]+$/, name)];
-      const volume = node.volumes.get(from);
-      if (!volume || node.volumes.has(to)) throw new Exit(`cannot rename ${volid}`, 255);
-      node.volumes.set(to, volume).delete(from);
+      const [volumes, from] = placeOf(node, volid);
+      const to = keyOf(node, `${storageOf(volid)}:${volid.includes("/") ? `${id}/` : ""}${name}`);
+      const volume = volumes.get(from);
+      if (!volume || volumes.has(to)) throw new Exit(`cannot rename ${volid}`, 255);
+      volumes.set(to, volume).delete(from);
     }
     return "";
   },

@@ -43,6 +43,7 @@ import type { NodeBackups } from "../../../pve/guests/backups.ts";
 import { nextSettings, snapshotNames, volumesOf } from "../../../pve/guests/config.ts";
 import { byBootOrder, type GuestSetup } from "../../../pve/guests/guest.ts";
 import type { ClusterTask } from "../../../pve/guests/guests.ts";
+import { isAvailableOn, isShared, storageOf } from "../../../pve/guests/storage.ts";
 import {
   planRestores,
   type Restore,
@@ -149,7 +150,9 @@ export async function planStarts(
     mayNotFit: acceptRisks.includes("disk-space"),
   };
   const unreplicated = guests.filter((guest) =>
-    assessOnNodes(survey.facts, guest, survey.nodes).every(({ source }) => source.kind === "none"),
+    assessOnNodes(survey.facts, guest, survey.nodes, survey.supposed).every(
+      ({ source }) => source.kind === "none",
+    ),
   );
   const backups = await readRestorable(cluster, remaining, unreplicated, target);
   const allowed = placeAllowed(survey, guests, allowances, fixed, backups);
@@ -243,6 +246,12 @@ export function complete({ replicas: all, facts, tasks }: Survey, placed: Placed
   const leftOut = volumesOf({ settings: nextSettings(guest) })
     .filter(({ slot }) => adjustments.some(({ key, value }) => key === slot && value === undefined))
     .map(({ volid }) => volid);
+  // Proxmox migrates no guest that names a storage which its node lacks, even for an unused disk.
+  for (const { role, volid } of volumesOf(guest)) {
+    const storage = storageOf(facts.storages, volid);
+    if (role === "unused" && storage && isShared(storage) && !isAvailableOn(storage, node))
+      leftOut.push(volid);
+  }
   // A restore replaces the disks, and removes all snapshots itself.
   const backup = source.kind === "backup" ? source.backup : undefined;
   const corrections = backup ? { snapshots: [], sizes: [] } : findCorrections(guest, replicas, leftOut);

@@ -3,7 +3,15 @@
 import type { Section } from "../../../pve/files/section-file.ts";
 import type { Backup } from "../../../pve/guests/backups.ts";
 import { isRecoveredByHa } from "../../../pve/ha/rules.ts";
-import { type Backing, backingOf, backingOfPath, isAtSiteOf, serverSetting } from "../../storages/locate.ts";
+import { isSameSite } from "../../sites/sites.ts";
+import {
+  type Backing,
+  backingOf,
+  backingOfPath,
+  isAtSiteOf,
+  type Machine,
+  serverSetting,
+} from "../../storages/locate.ts";
 import { fateOf } from "../storage-fate.ts";
 import type { Context } from "./context.ts";
 
@@ -67,6 +75,34 @@ export function survivingBackup(context: Context): Backup | string | undefined {
       : `it is not known whether its backup on ${id} is at another site than ${guest.home}${howToLocate(backup.storage)}`,
   );
   return backup;
+}
+
+/** A test sees the storages that answer now, and may have chosen one that the outage takes along. */
+export function checkRestoreTarget(context: Context, key: string, { target }: Backup): void {
+  const { cluster, node } = context;
+  if ("why" in target) context.block({ key, ...target });
+  const storage = cluster.storages.find(({ id }) => "storageId" in target && id === target.storageId);
+  const lost = whyStorageIsLost(context, storage);
+  if (lost)
+    context.block({
+      key,
+      why: `no storage of ${node.name} itself has room for its disks, and ${lost}`,
+      fix: `free space on ${node.name}, or add a storage to it`,
+    });
+}
+
+/**
+ * Whether the outage of the guest's node explains why a storage does not answer. If its server is known to be
+ * elsewhere, the owner should rather bring it back than continue from an older backup.
+ */
+export function mayFailWithGuest({ cluster, guest, node }: Context, storage: Section): boolean {
+  const { machines } = backingOf(cluster, storage, guest.home);
+  const isSiteUp = isSameSite(cluster.settings, guest.home, node.name) === true;
+  const mayBeDown = (machine: Machine) =>
+    isSiteUp
+      ? machine.kind !== "other" && machine.node === guest.home
+      : isAtSiteOf(cluster, machine, guest.home) !== false;
+  return machines.some(mayBeDown);
 }
 
 /** The advice for something on a storage that is lost. */

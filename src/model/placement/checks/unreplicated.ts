@@ -32,7 +32,7 @@ export interface Missing {
   readonly isUnknown?: boolean;
   /** Proxmox refuses to migrate a guest with this volume. */
   readonly stopsMigration?: boolean;
-  /** Its storage fails together with the node or the site. */
+  /** Its storage fails together with the node or the site, so a backup may take its place. */
   readonly isLost?: boolean;
   /** No storage of the two nodes could hold a replica. */
   readonly needsBackup?: boolean;

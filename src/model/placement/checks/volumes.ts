@@ -39,6 +39,8 @@ import { Context } from "./context.ts";
 import { whyNotPath } from "./devices.ts";
 import { checkThinReplica } from "./replicas.ts";
 import {
+  checkRestoreTarget,
+  mayFailWithGuest,
   moveAdvice,
   survivingBackup,
   whyCdIsLost,
@@ -101,9 +103,8 @@ function checkBackup(
 ): Source {
   const { guest, node, options } = context;
   const found = options.backups?.get(node.name);
-  // A replica that may be there is probably newer than a backup, and a restore must not overwrite it.
-  // Nor does a failover replace a system disk whose storage is out of reach.
-  const surviving = lacking.isUnknown || lacking.isLost ? undefined : survivingBackup(context);
+  // A replica or a shared disk that may be there is probably newer than a backup.
+  const surviving = lacking.isUnknown && !lacking.isLost ? undefined : survivingBackup(context);
   const [backup, whyLost] = typeof surviving === "string" ? [undefined, surviving] : [surviving];
   const saved = backup && backedUpDisks(context, backup);
   if (!backup || !saved?.has(system.slot)) {
@@ -122,7 +123,10 @@ function checkBackup(
     context.obstacles.splice(0, Infinity, { code: lacking.code, key: system.slot, why, fix });
     return { kind: "none" };
   }
-  if ("why" in backup.target) context.block({ key: system.slot, ...backup.target });
+  checkRestoreTarget(context, system.slot, backup);
+  // The restore brings a cloud-init drive along, so the storage of the present one does not matter.
+  const drive = volumesOf(context).find(isCloudInit);
+  if (drive && volumesOf(backup.config).some(isCloudInit)) context.adjustments.delete(drive.slot);
   for (const { disk, presence } of disks) {
     if (saved.has(disk.slot) || (presence === "present" && disk.role !== "memory")) continue;
     const included = `${withProperty(context.settings.get(disk.slot) ?? "", "backup", undefined)},backup=1`;
@@ -297,12 +301,15 @@ function whyNotStorage(context: Context, own: Section, volume: GuestVolume): Mis
 }
 
 /** A block storage that nobody has listed is taken at its word, as Proxmox takes it. */
-function locateShared({ node }: Context, { volid }: GuestVolume, { id, type = "" }: Section): Presence {
+function locateShared(context: Context, { volid }: GuestVolume, storage: Section): Presence {
+  const [{ node }, { id, type = "" }] = [context, storage];
   const listed = node.volumes.get(id);
   const kind = node.files.get(volid)?.kind;
   const fix = `on ${node.name}, check: pvesm list ${id}`;
-  if (typeof listed === "string")
-    return { why: `${node.name} cannot list the storage ${id}: ${listed}`, fix, isUnknown: true };
+  if (typeof listed === "string") {
+    const why = `${node.name} cannot list the storage ${id}: ${listed}`;
+    return { why, fix, isUnknown: true, isLost: mayFailWithGuest(context, storage) };
+  }
   // A share hangs when its server fails together with the guest's site.
   if (!listed && kind === undefined && hasTrait({ type }, "files"))
     return { why: `${volid} could not be checked on ${node.name}`, fix, isUnknown: true };

@@ -46,9 +46,10 @@ test("refuses disks that may not fit, unless the user accepts that", () => {
   expect(choose([storage("local-lvm", 7)], { mayNotFit: true })).toBe("8 on local-lvm");
 });
 
-test("counts every volume of a container, and at least the archive", () => {
+test("counts the mount points that the backup contains, and at least the archive", () => {
   const text = "rootfs: a:vm-100-disk-0,size=2G\nmp0: a:vm-100-disk-1,mp=/a,size=1536M\nmp1: /srv,mp=/b\n";
-  expect(choose([storage("a", 9)], {}, text)).toBe("3.5 on a");
+  expect(choose([storage("a", 9)], {}, text)).toBe("2 on a");
+  expect(choose([storage("a", 9)], {}, text.replace("mp=/a", "mp=/a,backup=1"))).toBe("3.5 on a");
   expect(choose([storage("a", 9)], {}, "rootfs: a:100/subvol-100-disk-0.subvol,size=0T\n")).toBe("1 on a");
 });
 
