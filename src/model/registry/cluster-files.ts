@@ -1,4 +1,5 @@
 import { ADJUSTMENTS_STATE } from "../records/adjustments.ts";
+import { BACKUP_COPIES_STATE } from "../records/backup-copies.ts";
 import { BACKUP_JOBS_STATE } from "../records/backup-jobs.ts";
 import { BANDWIDTH_STATE } from "../records/bandwidth.ts";
 import { CONFLICTS_STATE } from "../records/conflicts.ts";
@@ -249,6 +250,15 @@ export const CLUSTER_WIDE_FILES: readonly Installed[] = [
     leave: "delete",
     undo: "delete",
     state: BACKUP_JOBS_STATE,
+  },
+  {
+    names: ["/etc/pve/tailmox-backup-copies.json"],
+    purpose: "The guests whose [backups](backups.md) are copied to another site, and the last copy of each",
+    createdBy: "`tailmox-config.service`, with the setting `backup-copies`",
+    leave: "delete",
+    undo: "delete",
+    state: BACKUP_COPIES_STATE,
+    isShareable: true,
   },
   {
     names: ["/etc/pve/tailmox-restores.json"],
