@@ -1,4 +1,4 @@
-/** `npm run check` needs no root, so a linter that is not installed is unpacked from the distribution's packages. */
+/** `npm run check` needs no root, so a linter or rsync that is not installed is unpacked from the distribution's packages. */
 
 import { existsSync } from "node:fs";
 import { mkdir, mkdtemp, readdir, rename, rm } from "node:fs/promises";
@@ -23,6 +23,16 @@ export async function ensurePerlcritic(): Promise<Argv> {
   const compiled = new Glob("usr/lib/*/perl5/*").scanSync({ cwd: root, onlyFiles: false });
   const folders = ["usr/share/perl5", ...compiled].map((folder) => `-I${join(root, folder)}`);
   return ["perl", ...folders, join(root, "usr/bin/perlcritic")];
+}
+
+/** Returns the words before a command that needs rsync in its PATH. Throws E_LAB_SETUP. */
+export async function ensureRsync(): Promise<Argv> {
+  if (Bun.which("rsync")) return ["env"];
+  const root = await unpack("rsync");
+  const libraries = [
+    ...new Glob("{usr/,}lib/*-linux-gnu").scanSync({ cwd: root, onlyFiles: false, absolute: true }),
+  ];
+  return ["env", `PATH=${root}/usr/bin:${process.env.PATH}`, `LD_LIBRARY_PATH=${libraries.join(":")}`];
 }
 
 /** Returns a directory that has the files of the package, and of those that it needs and this machine lacks. */

@@ -46,6 +46,34 @@ export async function feed(end: End, input: AsyncIterable<Uint8Array>): Promise<
   await assertSucceeded(end, child);
 }
 
+/**
+ * Connects two programs that talk to each other, and waits for both to end. `forward` gets what the first one sends, and
+ * `onReply` is called for whatever the second one answers. Throws if either fails.
+ */
+export async function converse(
+  ends: readonly [End, End],
+  forward: (stream: AsyncIterable<Uint8Array>) => AsyncIterable<Uint8Array>,
+  onReply: () => void,
+): Promise<void> {
+  const [first, second] = ends;
+  const [one, other] = [
+    first.host.spawn(first.argv, first.signal),
+    second.host.spawn(second.argv, second.signal),
+  ];
+  try {
+    await Promise.all([
+      writeAll(other, forward(one.output)),
+      writeAll(one, paced(other.output, undefined, onReply)),
+    ]);
+    // The first one only notices that its partner has gone, so the second one knows the cause.
+    await assertSucceeded(second, other);
+    await assertSucceeded(first, one);
+  } finally {
+    for (const child of [one, other]) child.kill();
+    await Promise.all([one.ended, other.ended]);
+  }
+}
+
 async function assertSucceeded({ host, argv, failure }: End, child: StreamingProcess): Promise<void> {
   const result = await child.ended;
   if (result.exitCode !== 0) throw failure?.(result) ?? storageFailure(host.name, argv, result);
