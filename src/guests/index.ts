@@ -1,5 +1,8 @@
 /* This feature replicates guests, fails them over and migrates them. Other features may use only what is listed here. */
 
+export { backupCopiesPart } from "./backup-copies/part.ts";
+export { previewCopies } from "./backup-copies/preview.ts";
+export { type PlannedBackup, planBackups } from "./backup-copies/promises.ts";
 export { MISSING_DATA } from "./failover/plan/place.ts";
 export { planMigrations } from "./migrate/migrate.ts";
 export { isMovedByTailmox } from "./migrate/older-node.ts";
@@ -10,7 +13,7 @@ export { switchNetwork } from "./network/switch.ts";
 export { networkServicePart } from "./network/unit.ts";
 export { startPart } from "./no-quorum/part.ts";
 export { replicationPart } from "./replication/auto/part.ts";
-export { type GuestRow, listReplicas } from "./replication/list.ts";
+export { type GuestRow, listReplicas, listWithSites } from "./replication/list.ts";
 export { replicateAutomatically } from "./replication/replicate.ts";
 export { savedSpacePart } from "./restore/saved-space.ts";
 export { readLeftPoints, restorePointsPart } from "./restore/scheduled/part.ts";

@@ -69,6 +69,7 @@ const READING: (readonly string[])[] = [
   ["corosync-quorumtool", "-s"],
   ["corosync-quorumtool", "-siH"],
   ["df", "--output=avail"],
+  ["df", "--output=avail,size,fstype,source"],
   ["df", "--output=used"],
   ["dmsetup", "info"],
   ["dmsetup", "status"],

@@ -28,6 +28,10 @@ export const SERVICES: Readonly<Record<string, Entry>> = {
   "copy --thin --service": { load: async () => (await import("./thin.ts")).serveThinPools },
   "copy --due JOB": { load: async () => (await import("./sync.ts")).runDueJob },
   "copy --now JOB": { load: async () => (await import("./sync.ts")).runJobNow },
+  "copy --backups": { load: async () => (await import("./backup-copies.ts")).copyBackups },
+  "copy --before-backup JOB": {
+    load: async () => (await import("../guests/backup-copies/hook.ts")).admitBackup,
+  },
   "guard restore": { load: async () => (await import("./guard.ts")).rollBackJoin, logsToFile: true },
   "guard rename": { load: async () => (await import("./rename.ts")).continueRename, logsToFile: true },
   "monitor run": { loadUnprivileged: async () => (await import("./monitor.ts")).runMonitor },
@@ -48,6 +52,9 @@ export const SERVICES: Readonly<Record<string, Entry>> = {
   "config apply --updated": { load: async () => (await import("../model/parts/timer.ts")).startAfterUpdate },
   "guest --check": { load: async () => (await import("../guests/no-quorum/fit.ts")).checkAfterUpdate },
   "network --uninstall": { load: async () => (await import("../guests/network/disable.ts")).uninstallHere },
+  "copy --backups --uninstall": {
+    load: async () => (await import("../guests/backup-copies/part.ts")).withdrawHere,
+  },
   // postrm asks with this whether the installed release knows the timer.
   "config apply --updated --dry-run": { load: async () => async () => undefined },
 };
@@ -62,7 +69,9 @@ export function findService(argv: readonly string[]): Entry | undefined {
 const IGNORED = /(?<=^guest|^network) list\b| --(?:yes|json|verbose)(?= |$)/g;
 
 function normalForm(argv: readonly string[]): string {
-  const words = argv.flatMap((word) => word.replace(/^\d+-thin\d+$/, "JOB").split("="));
+  const words = argv.flatMap((word) =>
+    word.replace(/^\d+-(?:thin\d+|snapshot|suspend|stop)$/, "JOB").split("="),
+  );
   const [command = "", ...args] = words.filter((word) => !word.startsWith("-"));
   const flags = words.filter((word) => word.startsWith("-")).sort();
   return [OLD_COMMANDS.get(command) ?? command, ...args, ...flags].join(" ").replace(IGNORED, "");

@@ -1,4 +1,5 @@
 import {
+  backupCopiesPart,
   networkPart,
   networkServicePart,
   replacedDisksPart,
@@ -18,6 +19,7 @@ import { masksPart } from "../model/parts/masks.ts";
 import type { Part } from "../model/parts/part.ts";
 import { protectionPart } from "../model/parts/protection.ts";
 import { thinPart } from "../model/parts/thin.ts";
+import { COPIES_UNIT } from "../model/records/backup-copies.ts";
 import { NETWORK_UNIT } from "../model/records/network-status.ts";
 import { backupJobsPart } from "./parts/backups.ts";
 import { needsPart } from "./parts/boot-needs.ts";
@@ -70,6 +72,7 @@ export const PARTS: readonly Part[] = [
   replicationPart,
   replacedDisksPart,
   transferLimitPart,
+  { ...backupCopiesPart, units: [COPIES_UNIT] },
 
   // Restore points and test failovers.
   { ...restorePointsPart, units: ["tailmox-restore-points.service"] },

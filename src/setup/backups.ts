@@ -1,23 +1,30 @@
-/** Leads to backups for the guests that cannot be replicated. tailmox never changes backup jobs, so the owner does that. */
+/**
+ * The last step of protection. A guest that cannot have a replica gets a nightly backup at another site
+ * (backup-copies.ts). For any other that has no data there, or if the owner has switched that off, the stage only gives advice.
+ */
 
 import { formatGuests, wrap } from "../format.ts";
+import { type PlannedBackup, planBackups, previewCopies } from "../guests/index.ts";
 import { quote } from "../host/ssh.ts";
 import { type ClusterFacts, readClusterFacts } from "../model/guests/cluster-facts.ts";
 import { planProtection, stepOf } from "../model/protection-plan/plan.ts";
 import type { ProtectionPlan } from "../model/protection-plan/types.ts";
-import { AUTO_REPLICATE } from "../model/settings/keys.ts";
+import { STOP_TAG } from "../model/records/backup-copies.ts";
+import { AUTO_REPLICATE, BACKUP_COPIES } from "../model/settings/keys.ts";
 import { backingOf, isAtSiteOf } from "../model/storages/locate.ts";
 import { holdsBackups } from "../pve/guests/backups.ts";
 import type { GuestSetup } from "../pve/guests/guest.ts";
 import { isAvailableOn } from "../pve/guests/storage.ts";
 import type { ClusterConfig } from "../pve/nodes.ts";
-import type { Facts, Protected, Stage } from "./stage.ts";
+import { offerCopies } from "./backup-copies.ts";
+import type { Facts, Protected, Setup, Stage, StageState } from "./stage.ts";
 
 export const backupsStage: Stage = {
   id: "backups",
   title: "Protection by backups",
-  async inspect(facts) {
-    const needingBackup = await withoutReplica(facts);
+  async inspect(facts, setup) {
+    const copied = await copiedAmong(setup, facts);
+    const needingBackup = await withoutReplica(facts, copied);
     if (needingBackup.length === 0) {
       const isPartial = (await facts.guests()).some(
         ({ protection }) => protection.replica?.step === "partial-replica",
@@ -26,39 +33,83 @@ export const backupsStage: Stage = {
       return { state: "not needed", detail: `no guest depends on one for a failover${rest}` };
     }
     const lacking = needingBackup.filter(isUnprotected);
-    return lacking.length === 0
-      ? { state: "done", detail: `a failover restores ${formatGuests(idsOf(needingBackup))}` }
-      : {
-          state: "missing",
-          detail: `${formatGuests(idsOf(lacking))} would be lost with ${homesOf(lacking)}`,
-        };
+    const lost = `${formatGuests(idsOf(lacking))} would be lost with ${homesOf(lacking)}`;
+    if (await hasOffer(setup, facts, copied))
+      return { state: "missing", detail: lacking.length > 0 ? lost : "the archives need more room" };
+    if (lacking.length === 0)
+      return { state: "done", detail: `a failover restores ${formatGuests(idsOf(needingBackup))}` };
+    if (!lacking.every((one) => isAmong(copied, one))) return { state: "missing", detail: lost };
+    return whileWaiting(copied.filter(({ guest }) => idsOf(lacking).includes(guest.id)));
   },
   async run(setup, facts) {
+    const copied = await copiedAmong(setup, facts);
+    if (await hasOffer(setup, facts, copied)) await offerCopies(setup, facts, copied);
     const config = await setup.cluster.config();
     // A dry run has just shown the plan that gives these guests a replica.
     const getsReplica = (guest: Protected) =>
       setup.options.dryRun &&
       facts.settings.get(AUTO_REPLICATE) === undefined &&
       plansOf(config, guest.setup).some((plan) => stepOf(plan) !== "none" && !plan.mayHang);
-    const lacking = (await withoutReplica(facts)).filter((one) => isUnprotected(one) && !getsReplica(one));
-    setup.say("A guest without a replica needs a backup at another site for a failover.");
+    const lacking = (await withoutReplica(facts, copied)).filter(
+      (one) => isUnprotected(one) && !getsReplica(one),
+    );
+    const uncovered = lacking.filter((one) => !isAmong(copied, one));
+    if (uncovered.length > 0 || copied.length === 0)
+      setup.say("A guest without a replica needs a backup at another site for a failover.");
     if (lacking.length === 0) return;
     const cluster = await readClusterFacts(setup.cluster.here);
-    for (const [node, own] of Map.groupBy(lacking, ({ node }) => node))
+    for (const [node, own] of Map.groupBy(uncovered, ({ node }) => node))
       setup.say("", ...adviceFor(cluster, node, idsOf(own)));
     for (const [way, own] of Map.groupBy(lacking, wayToReplica))
       if (way) setup.say("", ...wrap(`To replicate ${formatGuests(idsOf(own))} instead: ${way}`, "", ""));
-    setup.say("", "Afterwards, run tailmox setup again. It then tests the failover.");
+    setup.say(
+      "",
+      `${uncovered.length > 0 ? "Afterwards" : "Once the first copies have arrived"}, run tailmox setup again. It then tests the failover.`,
+    );
   },
 };
 
+/** The guests for which the setting is meant, unless the owner has switched it off. */
+async function copiedAmong({ cluster }: Setup, { settings }: Facts): Promise<PlannedBackup[]> {
+  if (settings.get(BACKUP_COPIES) === false) return [];
+  return (await planBackups(cluster)).filter(({ plan }) => plan.step !== "none");
+}
+
+function isAmong(copied: readonly PlannedBackup[], { guest: id }: Protected): boolean {
+  return copied.some(({ guest }) => guest.id === id);
+}
+
+/** Guests that all have a backup at another site, however it got there, need nothing. */
+async function hasOffer(
+  { cluster }: Setup,
+  facts: Facts,
+  copied: readonly PlannedBackup[],
+): Promise<boolean> {
+  if (copied.length === 0) return false;
+  if (facts.settings.get(BACKUP_COPIES))
+    return (await previewCopies(cluster, facts.settings, copied)).volumeSteps.length > 0;
+  return (await facts.guests()).some((one) => isAmong(copied, one) && isUnprotected(one));
+}
+
+function whileWaiting(lacking: readonly PlannedBackup[]): StageState {
+  const byReason = Map.groupBy(lacking, ({ copy }) => {
+    if (!copy) return `the tag ${STOP_TAG} is needed for`;
+    return copy.obstacle ? "see tailmox doctor for" : "the first copy has yet to arrive for";
+  });
+  const details = [...byReason].map(
+    ([reason, own]) => `${reason} ${formatGuests(own.map(({ guest }) => guest.id))}`,
+  );
+  return { state: "waiting", detail: details.join("; ") };
+}
+
 /** A guest is among them until its replication has begun, because that may be declined or refused. */
-async function withoutReplica(facts: Facts): Promise<Protected[]> {
+async function withoutReplica(facts: Facts, copied: readonly PlannedBackup[]): Promise<Protected[]> {
   return (await facts.guests()).filter(
-    ({ setup, protection, firstCopies }) =>
-      setup.disks.some(({ isShared }) => !isShared) &&
-      firstCopies.length === 0 &&
-      protection.source !== "replica",
+    (one) =>
+      isAmong(copied, one) ||
+      (one.setup.disks.some(({ isShared }) => !isShared) &&
+        one.firstCopies.length === 0 &&
+        one.protection.source !== "replica"),
   );
 }
 
@@ -74,8 +125,8 @@ function wayToReplica({ protection: { replica, obstacles } }: Protected): string
   return remedies.length > 0 && !remedies.includes("back-up") ? obstacles[0]?.fix : undefined;
 }
 
-function isUnprotected({ protection }: Protected): boolean {
-  return protection.source === "none";
+function isUnprotected({ hasDataElsewhere }: Protected): boolean {
+  return !hasDataElsewhere;
 }
 
 function idsOf(guests: readonly Protected[]): string[] {

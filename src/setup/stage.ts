@@ -1,7 +1,7 @@
 /** What the stages of `tailmox setup` have in common. A stage only strings together the steps of other features. */
 
 import type { UserError } from "../errors.ts";
-import { type GuestRow, listReplicas } from "../guests/index.ts";
+import { type GuestRow, listWithSites } from "../guests/index.ts";
 import type { Host } from "../host/host.ts";
 import type { Consent, Guide, Ui } from "../host/ui.ts";
 import type { Cluster } from "../model/cluster.ts";
@@ -93,6 +93,8 @@ export interface Facts {
 export interface Protected extends GuestRow {
   readonly protection: NonNullable<GuestRow["protection"]>;
   readonly setup: GuestSetup;
+  /** Whether any of its data outlasts the loss of its whole site, or of its node if there is only one site. */
+  readonly hasDataElsewhere: boolean;
 }
 
 /** Throws E_STATE_FILE if the settings are damaged, because every stage would then seem to be missing. */
@@ -111,14 +113,17 @@ export async function readFacts(cluster: Cluster): Promise<Facts> {
 }
 
 async function readGuests(cluster: Cluster, { votes }: Sites): Promise<Protected[]> {
-  const [rows, ...lists] = await Promise.all([
-    listReplicas(cluster),
+  const [{ guests: rows, sites }, ...lists] = await Promise.all([
+    listWithSites(cluster),
     ...[...votes.keys()].map((node) => cluster.guests.list(node)),
   ]);
   const setups = new Map(lists.flat().map((guest) => [guest.id, guest]));
+  const fates = sites.known.flatMap(({ ifLost }) => ifLost.guests ?? []);
   return rows.flatMap(({ protection, ...row }) => {
     const setup = setups.get(row.guest);
-    return protection && setup ? { ...row, protection, setup } : [];
+    if (!protection || !setup) return [];
+    const { source } = fates.find(({ guest }) => guest === row.guest) ?? protection;
+    return { ...row, protection, setup, hasDataElsewhere: source !== "none" };
   });
 }
 

@@ -15,6 +15,7 @@ import { STORIES } from "./stories.ts";
 const WRITERS = [
   "setup/two-hosts",
   "settings/config",
+  "guests/backup-copies/jobs",
   "guests/failover/routers",
   "guests/failover/split-guards",
   "guests/restore/saved-space",

@@ -90,6 +90,10 @@ export async function listReplicas(cluster: Cluster): Promise<GuestRow[]> {
   return (await readList(cluster, { withHistory: false })).guests;
 }
 
+export function listWithSites(cluster: Cluster): Promise<ReplicaList> {
+  return readList(cluster, { withHistory: false });
+}
+
 export function readReplicaList(cluster: Cluster): Promise<ReplicaList> {
   return readList(cluster, { withHistory: true });
 }

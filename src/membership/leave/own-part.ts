@@ -1,4 +1,5 @@
 import { trim, unix } from "../../host/unix-text.ts";
+import { isOwnJob } from "../../model/backup-job.ts";
 import { pathsDeletedBy, planMigrationRevert } from "../../model/registry/clean-up.ts";
 import { storageOfSecret } from "../../pve/files/pve-files.ts";
 import {
@@ -141,6 +142,7 @@ interface Here {
 function ownJobs(text: string, { node, guests, storages, pools }: Here): string {
   return editSections(text, (job): SectionEdit => {
     if (job.type !== "vzdump") return {};
+    if (isOwnJob(job)) return undefined;
     const own = (key: string) => listOf(setting(job, key)).filter((id) => guests.has(id));
     const [storage = "local", pool, jobNode = node] = ["storage", "pool", "node"].map((key) =>
       setting(job, key),

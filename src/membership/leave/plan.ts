@@ -45,6 +45,7 @@ import { HA_FILES, JOB_FILES } from "../remove/references.ts";
 import { rememberJobs, reviewProtection } from "../remove/remember-jobs.ts";
 import { type Parting, planStartUnitRemoval } from "../shared-steps.ts";
 import { readRootKey } from "../steps/authorize.ts";
+import { planEndOfCopies } from "./backup-copies.ts";
 import { type Contact, connectAll } from "./facts.ts";
 import { planQdeviceOfLeave, type QdeviceOfLeave } from "./qdevice.ts";
 import { savedDataWarnings } from "./saved-data.ts";
@@ -68,6 +69,7 @@ export async function planLeaving(
   const there = contact && (await planForgetting(cluster, contact, leaving, { staying, reached, hasLeft }));
   const network = await planServiceRemoval(here, node, hasLeft || contact === undefined);
   const thin = await planWatchRemoval(here, node);
+  const backups = await planEndOfCopies(here, node);
   const monitor = switchOff({ forget: false, withUrls: true });
   const isForgotten = contact !== undefined || status.members.length === 1 || hasLeft;
   const qdevice = await planQdeviceOfLeave(cluster, leaving, contact, staying, reached);
@@ -88,6 +90,7 @@ export async function planLeaving(
       ...(there?.after ?? []),
       ...(await ownName(here, node, leaving.address)),
       ...thin.steps,
+      ...backups.steps,
       ...(await planStartUnitRemoval(here)),
       ...((await monitor.check?.(here)) ? [] : [monitor]),
     ],
@@ -111,6 +114,7 @@ export async function planLeaving(
       ...network.warnings,
       ...(there?.warnings ?? []),
       ...thin.warnings,
+      ...backups.warnings,
       ...qdevice.notes,
       ...fencingWarnings(usesHa, qdevice.voters),
     ],

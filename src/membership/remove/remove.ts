@@ -33,6 +33,7 @@ import { planTableRemoval } from "../guest-network.ts";
 import { planQdevice } from "../qdevice/set-aside.ts";
 import type { Parting } from "../shared-steps.ts";
 import { readClusterKeys } from "../steps/authorize.ts";
+import { copiesLostWith } from "./backup-copies.ts";
 import { letHaFinish, takenWithoutDisks, waitingForHa } from "./forget-ha.ts";
 import { namedEntries, readRootKeys, whoKnows } from "./forget-node.ts";
 import { forgetRights } from "./forget-rights.ts";
@@ -95,6 +96,7 @@ export async function removeFromCluster(
     ...failovers
       .filter(({ cause, savedDisks }) => cause === "deleted" && savedDisks.some((one) => one.node === node))
       .map(({ guest }) => `The deleted guest ${guest} can no longer be restored from its disks on ${node}.`),
+    ...(await copiesLostWith(here, node)),
     ...formatAway(listed ? staying.filter(({ away }) => away?.catchesUp) : []),
     ...fencingWarnings(hasHaResources(await here.text(HA_RESOURCES), facts.parting.outOfHa), voters),
   ];

@@ -122,7 +122,7 @@ function backUpAdvice(
 ): string {
   if (reason === "bind-mount") return BACK_UP_FILES;
   if (use !== "system") return BACK_UP_DISKS;
-  const backUp = "back up the guest to a storage at another site (tailmox help backups)";
+  const backUp = "back up the guest to another site, which tailmox setup offers (tailmox help backups)";
   if (tooLargeFor)
     return `${volume.slot} may not fit into ${tooLargeFor.storage} on ${tooLargeFor.node}, so ${backUp}`;
   if (reason === "no-thin-on-target")

@@ -13,6 +13,12 @@ export const COPIES_UNIT = "tailmox-backup-copies.service";
 /** Every node has this storage. tailmox's job writes to it, and the copies from other sites arrive in it. */
 export const COPIES_STORAGE = "tailmox-backups";
 export const COPIES_PATH = "/var/lib/vz/tailmox-backups";
+export const ARCHIVES_PATH = `${COPIES_PATH}/dump`;
+/** It has a directory for each guest whose copy is unfinished. */
+export const INCOMING_PATH = `${COPIES_PATH}/incoming`;
+
+/** The script of tailmox's jobs. /var may be mounted with noexec. */
+export const BACKUP_HOOK = "/etc/tailmox/backup-hook";
 
 /** The Proxmox tags with which the owner leaves a guest out, and lets its backup shut it down. */
 export const NO_BACKUP_TAG = "tailmox-no-backup";
@@ -38,6 +44,10 @@ const copyJson = z.object({
   storage: z.string().regex(/^[\w.-]+$/),
   /** The calendar event of the job that makes them. */
   schedule: line,
+  /** tailmox's job shuts the guest down for its backup. */
+  stops: z.boolean().optional(),
+  /** The archive whose copy has begun. It is finished first, even if a newer one appears meanwhile. */
+  sending: line.optional(),
   /** The archive that has last been found complete on `to`, and when. */
   last: z.object({ archive: line, bytes: z.number(), sentBytes: z.number(), atMs: z.number() }).optional(),
   /** Why the newest backup has not been made, or has not been copied. A target that is offline is no obstacle. */

@@ -94,6 +94,23 @@ export const FILES: readonly Installed[] = [
     unversioned: READ_BY_SCRIPT,
   },
   {
+    names: ["/etc/tailmox/backup-hook"],
+    part: "backup-copies",
+    purpose:
+      "The script of the Proxmox jobs `tailmox-backups` and `tailmox-backups-stop`. It refuses a backup that might not fit, or that would stop a guest without the tag `tailmox-backup-stop`.",
+    createdBy: "The setting `backup-copies`",
+    removedBy: "Switching that off",
+    leave: "step",
+    apt: "remove",
+  },
+  {
+    names: ["/var/lib/vz/tailmox-backups"],
+    purpose:
+      "The storage `tailmox-backups`, with the [archives of guests without a replica](backups.md#where-the-archives-are). `setup` may mount a thin volume on it, with a line in `/etc/fstab`.",
+    createdBy: "The setting `backup-copies`",
+    removedBy: "Only you, because it may have the last copy of a guest",
+  },
+  {
     names: ["/etc/tailmox/monitor-webhooks", "/etc/tailmox/monitor-heartbeat"],
     purpose: "This node's copies of the webhook and heartbeat URLs, readable only by root",
     createdBy: "`monitor on`",

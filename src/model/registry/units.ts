@@ -284,6 +284,13 @@ export const TEMPORARY_UNITS: readonly Units[] = [
     createdBy: "`tailmox-config.service`, when any of that is due",
   },
   {
+    names: ["tailmox-backup-copies.service"],
+    sources: ["src/services/backup-copies.ts"],
+    purpose:
+      "Copies the newest backups of this node's guests without a replica to another site. The tag `tailmox-no-backup` leaves a guest out.",
+    createdBy: "`tailmox-config.service`, when an archive is waiting",
+  },
+  {
     names: ["tailmox-restore-VMID.service"],
     sources: ["src/guests/from-backup/restore-unit.ts"],
     purpose: "Runs the restore of a backup, and keeps its result until tailmox has read it.",

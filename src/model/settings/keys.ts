@@ -147,6 +147,14 @@ export const REPLICATE_WINDOW: Setting<string> = {
   unsetBy: ["any", "anytime", "always", "none", "off"],
 };
 
+export const BACKUP_COPIES: Setting<boolean> = {
+  key: "backup-copies",
+  meaning:
+    "Whether each guest that cannot have a replica gets a nightly backup at another site, unless it has the tag tailmox-no-backup: on or off.",
+  byDefault: "off",
+  schema: onOrOff,
+};
+
 export const TRANSFER_LIMIT: Setting<TransferLimit> = {
   key: "transfer-limit",
   meaning:
@@ -249,6 +257,7 @@ export const SETTINGS: readonly Setting[] = [
   REPLICATE_SCHEDULE,
   REPLICATE_RATE,
   REPLICATE_WINDOW,
+  BACKUP_COPIES,
   TRANSFER_LIMIT,
   NODE_TRANSFER_LIMIT,
   TEST_FAILOVER,

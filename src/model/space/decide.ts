@@ -58,6 +58,8 @@ const RULES = {
   /** A first sync stops early in LVM's list, so that the replicas that exist can go on. */
   replica: { level: "sync", list: LIST_LIMITS.replica, displaces: POINTS },
   sync: { level: "sync", list: LIST_LIMITS.sync, displaces: [...POINTS, "kept"] },
+  /** The archive of a guest without a replica, at either site, and vzdump's temporary files. */
+  backup: { level: "sync", displaces: POINTS },
   /** Ransomware in one guest must cost no guest its last clean version. Its own newest points are not clean. */
   "unusual sync": { level: "unusual", list: LIST_LIMITS.sync, displaces: ["spare"], replacesOwn: true },
   /** A snapshot that lets an older one go. */
@@ -125,6 +127,11 @@ export function shortageOf(pool: Pool, { purpose, bytes = 0, volumes = 0 }: Clai
   if ((pool.metadata ?? 0) >= LIMITS[level]) return { of: "metadata", level, missingBytes: 0 };
   const isListed = !pool.list || !list || pool.list.used + volumes * pool.list.perVolume <= list;
   return isListed ? undefined : { of: "list", level, missingBytes: 0 };
+}
+
+/** How much a claim may take before anything has to give way. */
+export function roomFor(pool: Capacity, purpose: Purpose): number {
+  return roomBefore(pool, RULES[purpose].level);
 }
 
 /** Whether the claim is for more than history, so that even a guest's newest points give way to it. */

@@ -21,7 +21,7 @@ import { readVersions } from "./list.ts";
 
 export interface Intake {
   readonly node: string;
-  readonly purpose: Extract<Purpose, "command" | "rescue" | "test" | "replica">;
+  readonly purpose: Extract<Purpose, "command" | "rescue" | "test" | "replica" | "backup">;
   /** What is freed before the rest arrives counts as a negative need. */
   readonly needs: readonly SpaceNeed[];
   /** The GUIDs of the snapshots that the command uses. */

@@ -5,11 +5,10 @@ import { UserError } from "../../errors.ts";
 import { lastLines } from "../../format.ts";
 import type { Reader } from "../../host/host.ts";
 import { unix } from "../../host/unix-text.ts";
-import { listOf, type Section, setting } from "../files/section-file.ts";
-import { defaultDirectoryOf } from "../traits/content-types.ts";
+import type { Section } from "../files/section-file.ts";
 import type { GuestConfig } from "./config.ts";
 import { storageOf } from "./storage.ts";
-import { mountOf } from "./storage-location.ts";
+import { folderOf } from "./storage-location.ts";
 
 export interface Snippet {
   readonly key: "hookscript" | "cicustom";
@@ -33,19 +32,10 @@ export function snippetsOf(
     return volids.filter(Boolean).map((volid) => {
       const storage = storageOf(storages, volid);
       const name = /^[\w.-]+:snippets\/(?!\.\.?$)([^/\p{C}]+)$/u.exec(volid)?.[1];
-      const folder = storage && snippetFolder(storage);
+      const folder = storage && folderOf(storage, "snippets");
       return { key, volid, storage, path: name && folder && `${folder}/${name}` };
     });
   });
-}
-
-function snippetFolder(storage: Section): string | undefined {
-  const base = mountOf(storage);
-  const own = listOf(setting(storage, "content-dirs")).find((one) => one.startsWith("snippets="));
-  return (
-    base &&
-    `${base.replace(/\/+$/, "")}/${own?.slice("snippets=".length).replace(/^\/+|\/+$/g, "") ?? defaultDirectoryOf("snippets")}`
-  );
 }
 
 /** What a node has at a snippet's path. "other" is a directory, a broken link, or a file that is too large. */

@@ -34,6 +34,14 @@ export function mountOf(storage: Section): string | undefined {
   return path ?? (hasTrait(storage, "mounted") ? `/mnt/pve/${storage.id}` : undefined);
 }
 
+/** The directory in which a storage keeps this type of content, or undefined if it does not keep files. */
+export function folderOf(storage: Section, content: "snippets" | "backup"): string | undefined {
+  const base = mountOf(storage);
+  const own = listOf(setting(storage, "content-dirs")).find((one) => one.startsWith(`${content}=`));
+  const below = own?.slice(content.length + 1).replace(/^\/+|\/+$/g, "") ?? defaultDirectoryOf(content);
+  return base && `${base.replace(/\/+$/, "")}/${below}`;
+}
+
 function defaultsOf(storage: Section): Readonly<Record<string, string>> {
   switch (storage.type) {
     case "zfspool":

@@ -109,6 +109,25 @@ export async function listVolumes(
   return typeof volumes === "string" ? volumes : new Set(volumes.map(({ volid }) => volid));
 }
 
+const fileJson = z.object({
+  volid: z.string(),
+  used: z.coerce.number().optional(),
+  parent: z.string().nullish(),
+});
+
+/** What the file of a guest's disk takes. Returns undefined if that is not known, or if more of its data is in a base image. */
+export async function allocatedBytes(
+  host: Reader,
+  guest: { readonly id: string; readonly home: string },
+  volid: string,
+): Promise<number | undefined> {
+  const path = `/nodes/${guest.home}/storage/${volid.split(":")[0]}/content`;
+  const file = (await pveshGet(host, z.array(fileJson), path, ["--vmid", guest.id])).find(
+    (one) => one.volid === volid,
+  );
+  return file?.parent ? undefined : file?.used;
+}
+
 export function thinPoolsOf({ storages }: { readonly storages: readonly Section[] }): string[] {
   return storages.filter(isThinStorage).map(({ id }) => THIN_PREFIX + id);
 }

@@ -1,0 +1,14 @@
+#!/bin/sh
+# Written by tailmox. vzdump runs this in each phase of tailmox's backup jobs. See: tailmox help backups
+# If it fails before a guest's backup, vzdump skips that guest and goes on with the next.
+[ "$1" = backup-start ] || exit 0
+# vzdump clears the environment.
+export PATH=/usr/sbin:/usr/bin:/sbin:/bin HOME=/root
+
+# Proxmox never deletes what a power failure has left of a backup. Only one backup runs on a node at a time.
+own=${TARGET##*/}
+for left in "@ARCHIVES@"/vzdump-*.dat "@ARCHIVES@"/vzdump-*.tmp; do
+  [ "${left##*/}" = "${own%%.*}.tmp" ] || rm -rf --one-file-system -- "$left"
+done
+
+exec @PROGRAM@ copy --before-backup "$3-$2"

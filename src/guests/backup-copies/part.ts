@@ -1,0 +1,187 @@
+/**
+ * A nightly backup at another site for each guest that cannot have a replica. Every few minutes, each node does this:
+ *
+ * 1. It records which of its guests need one, and which job makes it (promises.ts, src/model/protection-plan/backup.ts).
+ * 2. It makes tailmox's backup jobs list the recorded guests of all nodes. Proxmox runs those jobs, and asks hook.ts
+ *    before each guest whether there is room.
+ * 3. If an archive has not been copied yet, it starts src/services/backup-copies.ts, which sends it (copy.ts).
+ * 4. It reports what stands in the way (problems.ts).
+ */
+
+import { PROGRAM } from "../../host/programs.ts";
+import { fillIn } from "../../host/script.ts";
+import { routinely } from "../../host/unattended.ts";
+import { stopUnit } from "../../host/unit.ts";
+import { ARCHIVES_STAY, JOBS_CFG, withOwnJobs, withOwnStorage } from "../../model/backup-job.ts";
+import type { Cluster } from "../../model/cluster.ts";
+import type { Part, PartPlan, PartStep } from "../../model/parts/part.ts";
+import {
+  backgroundStep,
+  countAttempt,
+  type Retries,
+  readAttempts,
+  type ScheduledUnit,
+} from "../../model/parts/runner.ts";
+import { ATTEMPTS_STATE } from "../../model/records/attempts.ts";
+import {
+  ARCHIVES_PATH,
+  BACKUP_HOOK,
+  type BackupCopy,
+  COPIES_STORAGE,
+  COPIES_UNIT,
+  INCOMING_PATH,
+} from "../../model/records/backup-copies.ts";
+import { BACKUP_COPIES } from "../../model/settings/keys.ts";
+import { readPveFile } from "../../pve/files/pve-files.ts";
+import { editPveFile } from "../../pve/files/write.ts";
+import { discardCopy } from "../../storage/archives/rsync.ts";
+import hookScript from "./backup-hook.sh" with { type: "text" };
+import { previewCopies } from "./preview.ts";
+import { problemsOf } from "./problems.ts";
+import { editCopies, isAtHome, planBackups, readCopies } from "./promises.ts";
+import { findWaiting, type Waiting } from "./waiting.ts";
+
+const UNIT: ScheduledUnit = {
+  unit: COPIES_UNIT,
+  name: "copies of backups",
+  args: ["copy", "--backups"],
+  // A copy that takes longer resumes in the next run.
+  properties: ["RuntimeMaxSec=7d", "Nice=10", "IOSchedulingPriority=7"],
+};
+
+const HOOK = fillIn(hookScript, { PROGRAM, ARCHIVES: ARCHIVES_PATH });
+const STORAGE_CFG = "/etc/pve/storage.cfg";
+
+export const backupCopiesPart: Part = {
+  id: "backup-copies",
+  title: "the backups at other sites",
+  settings: [BACKUP_COPIES],
+  preview: async ({ cluster, settings }) =>
+    settings.peek(BACKUP_COPIES)
+      ? (await previewCopies(cluster, settings, await planBackups(cluster))).lines
+      : [`tailmox removes its backup jobs, and copies no more backups. ${ARCHIVES_STAY}`],
+  async plan({ cluster, node, settings }): Promise<PartPlan> {
+    const { here } = cluster;
+    const isOn = settings.get(BACKUP_COPIES) === true;
+    const [stored, hook] = await Promise.all([readCopies(cluster), here.text(BACKUP_HOOK)]);
+    if (!isOn && stored.length === 0 && hook === undefined)
+      return { steps: await discardSteps(cluster, node, []) };
+    const planned = isOn ? await planBackups(cluster, node) : [];
+    const { homes } = await cluster.config();
+    // Any node ends the promise for a guest that has moved or gone, because its former node may be off.
+    const isOthers = ({ guest, from }: BackupCopy) => isOn && from !== node && homes.get(guest) === from;
+    const own = planned.flatMap(({ copy }) => copy ?? []);
+    const wanted = [...stored.filter(isOthers), ...own];
+    const steps: PartStep[] = [];
+    if (isOn && hook !== HOOK) steps.push(hookStep(HOOK));
+    if (wanted.length > 0)
+      steps.push(
+        ...(await editStep(cluster, STORAGE_CFG, `add the storage ${COPIES_STORAGE}`, withOwnStorage)),
+      );
+    if (!Bun.deepEquals(byGuest(wanted), byGuest(stored))) steps.push(recordStep(cluster, own, isOthers));
+    steps.push(...(await jobSteps(cluster, wanted)), ...(await discardSteps(cluster, node, wanted)));
+    if (!isOn && hook !== undefined) steps.push(hookStep(undefined));
+    const { waiting, unreadable } = await findWaiting(cluster, node);
+    const problems = problemsOf(node, planned, unreadable);
+    // A copy that waits for the timer's next run is nothing for `doctor` to report.
+    return steps.length > 0
+      ? { steps, problems }
+      : { steps: await startSteps(cluster, waiting), problems, isBookkeeping: true };
+  },
+};
+
+function byGuest(copies: readonly BackupCopy[]): BackupCopy[] {
+  return copies.toSorted((a, b) => Number(a.guest) - Number(b.guest));
+}
+
+function recordStep(
+  cluster: Cluster,
+  own: readonly BackupCopy[],
+  isOthers: (copy: BackupCopy) => boolean,
+): PartStep {
+  // The service may have recorded a copy since the plan.
+  const merged = (all: readonly BackupCopy[]) =>
+    own.map((wanted) => {
+      const { guest, from, sinceMs, storage, schedule, stops } = wanted;
+      const now = all.find((one) => one.guest === guest && one.from === from && one.sinceMs === sinceMs);
+      return { ...(now ?? wanted), storage, schedule, stops };
+    });
+  return {
+    title: "record which guests get a backup at another site",
+    do: () => editCopies(cluster, (all) => byGuest([...all.filter(isOthers), ...merged(all)])),
+  };
+}
+
+async function editStep(
+  { here }: Cluster,
+  path: string,
+  title: string,
+  edit: (text: string) => string,
+): Promise<PartStep[]> {
+  const text = (await readPveFile(here, path)) ?? "";
+  return edit(text) === text
+    ? []
+    : [{ title, do: () => editPveFile(here, path, title, (now) => edit(now ?? "")) }];
+}
+
+function jobSteps(cluster: Cluster, copies: readonly BackupCopy[]): Promise<PartStep[]> {
+  return editStep(cluster, JOBS_CFG, "update tailmox's backup jobs", (text) => withOwnJobs(text, copies));
+}
+
+function hookStep(text: string | undefined): PartStep {
+  const title = `${text === undefined ? "remove" : "write"} ${BACKUP_HOOK}`;
+  return {
+    title,
+    do: (here) =>
+      here.change({ what: title, undo: "nothing" }, (writer) =>
+        text === undefined ? writer.remove(BACKUP_HOOK) : writer.write(BACKUP_HOOK, text, 0o755),
+      ),
+  };
+}
+
+async function discardSteps(
+  { here }: Cluster,
+  node: string,
+  copies: readonly BackupCopy[],
+): Promise<PartStep[]> {
+  const isExpected = (id: string) => copies.some(({ guest, to }) => guest === id && to === node);
+  return (await here.list(INCOMING_PATH))
+    .filter((id) => /^\d+$/.test(id) && !isExpected(id))
+    .map((id) => ({
+      title: `delete the unfinished copy of a backup of guest ${id}`,
+      do: () =>
+        routinely("the guest's backups are no longer copied here", () =>
+          discardCopy(here, `${INCOMING_PATH}/${id}`),
+        ),
+    }));
+}
+
+const START_TASK = "start the copies of backups";
+
+async function startSteps(cluster: Cluster, waiting: readonly Waiting[]): Promise<PartStep[]> {
+  const reachable: Waiting[] = [];
+  for (const one of waiting) if (await cluster.isOnline(one.copy.to)) reachable.push(one);
+  if (reachable.length === 0) return [];
+  // An attempt reads the whole archive, so one that has failed is not repeated at each run of the timer.
+  const haveFailed = reachable.every(({ copy }) => copy.obstacle && !isAtHome(copy));
+  const retries: Retries = { file: ATTEMPTS_STATE, pauseMs: () => (haveFailed ? 30 : 4) * 60_000 };
+  if (!(await readAttempts(cluster.here, START_TASK, retries)).isDue) return [];
+  return [backgroundStep(UNIT, START_TASK, () => countAttempt(cluster.here, START_TASK, retries))];
+}
+
+/** The package's prerm runs this. The other nodes go on, and may still send their copies here, which needs only rsync. */
+export async function withdrawHere(cluster: Cluster): Promise<void> {
+  const { here } = cluster;
+  const node = await cluster.ownName();
+  await here.change({ what: `stop ${COPIES_UNIT}`, undo: "nothing" }, (writer) =>
+    stopUnit(writer, COPIES_UNIT),
+  );
+  await editCopies(cluster, (all) => all.filter(({ from }) => from !== node));
+  const left = await readCopies(cluster);
+  for (const step of [
+    ...(await jobSteps(cluster, left)),
+    ...(await discardSteps(cluster, node, left)),
+    hookStep(undefined),
+  ])
+    await step.do(here, () => undefined);
+}

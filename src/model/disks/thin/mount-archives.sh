@@ -1,0 +1,36 @@
+# Usage: DEVICE PATH
+# Moves the archives below PATH onto a thin volume, and mounts that there for good. It can be repeated after any
+# interruption. The archives are copied first, so Proxmox lists them until the very end.
+set -eu
+device=$1 path=$2
+
+exec 9>>/var/run/vzdump.lock
+flock -n 9 || { echo "a backup is running" >&2; exit 1; }
+
+# Only the status 2 says that the volume is empty.
+status=0
+blkid -p "$device" >/dev/null || status=$?
+case $status in
+0) ;;
+2) mkfs.ext4 -q -m 0 -i 65536 "$device" ;;
+*) exit 1 ;;
+esac
+
+if ! mountpoint -q "$path"; then
+  mkdir -p "$path/dump" "$path.new"
+  mountpoint -q "$path.new" || mount -o discard "$device" "$path.new"
+  rsync --archive --inplace "$path/dump/" "$path.new/dump/"
+  umount "$path.new"
+  rmdir "$path.new"
+  rm -rf "$path.old"
+  mv -T "$path" "$path.old"
+  mkdir -p "$path"
+  if ! grep -q "^${device}[[:space:]]" /etc/fstab; then
+    # The node boots without it too. LVM may check a large pool for minutes before it activates the volume.
+    printf '\n# Added by tailmox. See: tailmox help backups\n%s %s ext4 %s 0 0\n' "$device" "$path" \
+      discard,nofail,x-systemd.device-timeout=30min >>/etc/fstab
+    sync /etc/fstab
+  fi
+  mount "$path"
+fi
+rm -rf "$path.old"

@@ -1,0 +1,110 @@
+/** The last step of a guest's protection: whether it needs a backup at another site, and which job makes it. It is pure. */
+
+import type { Section } from "../../pve/files/section-file.ts";
+import type { BackupJob } from "../../pve/guests/backup-jobs.ts";
+import { savedDisks } from "../../pve/guests/backup-target.ts";
+import { hasTag, isSet, systemDiskOf } from "../../pve/guests/config.ts";
+import { usesFuse } from "../../pve/guests/fuse.ts";
+import type { GuestSetup } from "../../pve/guests/guest.ts";
+import { isAvailableOn, isShared, storageOf } from "../../pve/guests/storage.ts";
+import { folderOf } from "../../pve/guests/storage-location.ts";
+import { jobsOf } from "../../pve/replication/jobs.ts";
+import { longestPauseMs } from "../../pve/replication/schedule.ts";
+import { hasTrait } from "../../pve/traits/storage-types.ts";
+import type { ClusterFacts } from "../guests/cluster-facts.ts";
+import { COPIES_STORAGE, NO_BACKUP_TAG, STOP_TAG } from "../records/backup-copies.ts";
+import { isTestVmid } from "../records/scheduled-tests.ts";
+import { hasNoReplicaTag } from "../replicas/remembered.ts";
+import { isSameSite } from "../sites/sites.ts";
+import { backingOf, isAtSiteOf } from "../storages/locate.ts";
+import { planProtection, stepOf } from "./plan.ts";
+
+export type BackupPlan =
+  | {
+      readonly step: "none";
+      readonly reason: "unwanted" | "one-site" | "replica" | "offsite-disks" | "offsite-job";
+    }
+  /** One of the owner's jobs writes archives at the guest's own site. */
+  | { readonly step: "copy"; readonly job: BackupJob; readonly storage: string }
+  /** tailmox's job backs it up. In the mode "suspend", vzdump first copies all of a container's files. */
+  | { readonly step: "back-up"; readonly mode: "snapshot" | "suspend" | "stop" }
+  /** Every mode but "stop" freezes a container, and Proxmox does not stop one that HA manages. */
+  | { readonly step: "blocked"; readonly reason: "needs-stop" | "needs-stop-under-ha" };
+
+export interface BackupFacts {
+  readonly cluster: ClusterFacts;
+  readonly nodes: readonly string[];
+  readonly nowMs: number;
+}
+
+/** A node whose site is not known may well be at another one. */
+export function offsiteNodes({ cluster, nodes }: BackupFacts, home: string): string[] {
+  return nodes.filter((node) => node !== home && isSameSite(cluster.settings, home, node) !== true);
+}
+
+/** `jobs` are those that back the guest up on its node. */
+export function planBackup(guest: GuestSetup, jobs: readonly BackupJob[], facts: BackupFacts): BackupPlan {
+  const { cluster, nowMs } = facts;
+  const system = systemDiskOf(guest);
+  const targets = offsiteNodes(facts, guest.home);
+  if (!system?.storageId || !isWanted(guest)) return { step: "none", reason: "unwanted" };
+  if (targets.length === 0) return { step: "none", reason: "one-site" };
+  const isOffsite = (storage: Section) => {
+    const { machines } = backingOf(cluster, storage, guest.home);
+    const isAway =
+      machines.length > 0 && machines.every((one) => isAtSiteOf(cluster, one, guest.home) === false);
+    return isAway && targets.some((node) => isAvailableOn(storage, node));
+  };
+  const onSystem = storageOf(cluster.storages, system.volid);
+  const reason =
+    onSystem && isShared(onSystem)
+      ? isOffsite(onSystem) && "offsite-disks"
+      : canHaveReplica(guest, cluster, targets) && "replica";
+  if (reason) return { step: "none", reason };
+
+  const pauseOf = ({ options }: BackupJob) =>
+    longestPauseMs(options.get("schedule") ?? "", nowMs) ?? Infinity;
+  const owners = jobs
+    .filter((job) => Number.isFinite(pauseOf(job)))
+    .sort((a, b) => pauseOf(a) - pauseOf(b))
+    .flatMap((job) => {
+      const storage = cluster.storages.find(({ id }) => id === job.options.get("storage"));
+      return storage && storage.id !== COPIES_STORAGE ? { job, storage } : [];
+    });
+  if (owners.some(({ storage }) => isOffsite(storage))) return { step: "none", reason: "offsite-job" };
+  // A Proxmox Backup Server has no files that could be copied.
+  const own = owners.find(({ storage }) => folderOf(storage, "backup"));
+  if (own) return { step: "copy", job: own.job, storage: own.storage.id };
+
+  const isUnderHa = guest.ha === "started";
+  if (hasTag(guest, STOP_TAG) && !isUnderHa) return { step: "back-up", mode: "stop" };
+  if (usesFuse(guest)) return { step: "blocked", reason: isUnderHa ? "needs-stop-under-ha" : "needs-stop" };
+  return {
+    step: "back-up",
+    mode: guest.tool === "pct" && lacksSnapshots(guest, cluster) ? "suspend" : "snapshot",
+  };
+}
+
+/** Whoever keeps a guest from being replicated does not want its data to cross the link in another form. */
+function isWanted(guest: GuestSetup): boolean {
+  const isTemporary = isTestVmid(guest.id) || guest.settings.get("lock") === "create";
+  return (
+    !isTemporary && !isSet(guest, "template") && !hasTag(guest, NO_BACKUP_TAG) && !hasNoReplicaTag(guest)
+  );
+}
+
+function canHaveReplica(guest: GuestSetup, cluster: ClusterFacts, targets: readonly string[]): boolean {
+  const hasJobTo = (node: string) => jobsOf(cluster, guest.id).some(({ target }) => target === node);
+  return targets.some((node) => {
+    const plan = planProtection(guest, cluster, node);
+    return stepOf(plan) !== "none" && (!plan.mayHang || hasJobTo(node));
+  });
+}
+
+/** Proxmox defines "local" even if storage.cfg does not. */
+function lacksSnapshots(guest: GuestSetup, { storages }: ClusterFacts): boolean {
+  return savedDisks(guest).some(({ volid }) => {
+    const storage = storageOf(storages, volid);
+    return !storage || hasTrait(storage, "files") || hasTrait(storage, "noSnapshots");
+  });
+}

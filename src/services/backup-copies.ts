@@ -1,0 +1,60 @@
+/** tailmox-backup-copies.service, which src/guests/backup-copies/part.ts describes and starts. */
+
+import { obstacleOf, reasonOf } from "../errors.ts";
+import { lacksRoom, sendArchive } from "../guests/backup-copies/copy.ts";
+import { isSamePromise, planBackups, readCopies, recordObstacle } from "../guests/backup-copies/promises.ts";
+import { findWaiting, type Waiting } from "../guests/backup-copies/waiting.ts";
+import { clock } from "../host/clock.ts";
+import type { Cluster } from "../model/cluster.ts";
+import { hasCurrentFiles } from "../model/splits/current-files.ts";
+import { onlineNode } from "../model/splits/online.ts";
+
+/** A first copy can take days. After this long, it pauses whenever a smaller archive is waiting. */
+const TURN_MS = 60 * 60_000;
+
+/** Copies the waiting archives of this node, one at a time. The timer starts it again for those that have failed. */
+export async function copyBackups(cluster: Cluster): Promise<void> {
+  const node = await cluster.ownName();
+  const tried = new Set<string>();
+  const findNext = async () =>
+    (await findWaiting(cluster, node)).waiting.find(({ archive }) => !tried.has(archive.name));
+  // After a boot, /etc/pve may still give this node a guest that has been failed over.
+  while (await hasCurrentFiles(cluster)) {
+    const next = await findNext();
+    if (!next) return;
+    let lookMs = clock.monotonic() + TURN_MS;
+    const mustStop = async () => {
+      if (!(await readCopies(cluster)).some((one) => isSamePromise(one, next.copy))) return true;
+      if (clock.monotonic() < lookMs) return false;
+      lookMs = clock.monotonic() + TURN_MS;
+      return ((await findNext())?.archive.bytes ?? Infinity) < next.archive.bytes;
+    };
+    if ((await tryTargets(cluster, next, mustStop)) === "ended") tried.add(next.archive.name);
+  }
+}
+
+async function tryTargets(
+  cluster: Cluster,
+  next: Waiting,
+  mustStop: () => Promise<boolean>,
+): Promise<"ended" | "paused"> {
+  const { copy, archive } = next;
+  const { targets = [] } =
+    (await planBackups(cluster, copy.from)).find(({ guest }) => guest.id === copy.guest) ?? {};
+  // Until its first copy has arrived, a guest goes to the first node that has room for it.
+  const others = copy.last ? [] : targets.filter((name) => name !== copy.to);
+  for (const name of [copy.to, ...others]) {
+    let isPaused = false;
+    const error = await obstacleOf(async () => {
+      const to = await onlineNode(cluster, name);
+      isPaused = to !== undefined && !(await sendArchive(cluster, next, to, mustStop));
+    });
+    if (!error) return isPaused ? "paused" : "ended";
+    console.log(`${archive.name} was not copied to ${name}: ${reasonOf(error)}`);
+    if (error.code === "E_MEMBER_UNREACHED") break;
+    const code = lacksRoom(error) ? "no-room" : "failed";
+    if (name === copy.to) await recordObstacle(cluster, copy, { code, node: name, reason: reasonOf(error) });
+    if (code === "failed") break;
+  }
+  return "ended";
+}

@@ -1,0 +1,75 @@
+/** The plan with which the backups stage gives the guests that cannot have a replica a nightly backup at another site. */
+
+import { backupCopiesPart, type PlannedBackup, planBackups, previewCopies } from "../guests/index.ts";
+import { applySteps, type Step } from "../host/step.ts";
+import { agreed } from "../host/ui.ts";
+import { settingSteps } from "../model/parts/steps.ts";
+import { STOP_TAG } from "../model/records/backup-copies.ts";
+import { BACKUP_COPIES } from "../model/settings/keys.ts";
+import { editPveFile } from "../pve/files/write.ts";
+import { parseGuestConfig, tagsOf } from "../pve/guests/config.ts";
+import { withSettings } from "../pve/guests/edit-config.ts";
+import { configPath, type GuestSetup } from "../pve/guests/guest.ts";
+import type { Facts, Setup } from "./stage.ts";
+
+export async function offerCopies(
+  setup: Setup,
+  { settings }: Facts,
+  before: readonly PlannedBackup[],
+): Promise<void> {
+  const { cluster, options, ui } = setup;
+  const stopped = await askWhichStop(setup, before);
+  const withTags = (guest: GuestSetup) =>
+    stopped.some(({ id }) => id === guest.id)
+      ? { ...guest, settings: new Map([...guest.settings, ["tags", withStopTag(guest)]]) }
+      : guest;
+  const changes = [[BACKUP_COPIES, "on"]] as const;
+  const planned = await planBackups(cluster, undefined, withTags);
+  const { lines, volumeSteps } = await previewCopies(cluster, settings.with(changes), planned);
+  const steps = [
+    ...volumeSteps,
+    ...stopped.map(tagStep),
+    ...(await settingSteps(cluster, changes, [backupCopiesPart.id])),
+  ];
+  if (await agreed({ command: "setup", title: "Plan", steps, losses: lines }, options, ui))
+    await applySteps(cluster.here, steps, ui.progress);
+}
+
+/** Neither Enter nor --yes lets a backup stop a guest. */
+async function askWhichStop({ guide }: Setup, planned: readonly PlannedBackup[]): Promise<GuestSetup[]> {
+  const guests = planned.flatMap(({ guest, plan }) =>
+    plan.step === "blocked" && plan.reason === "needs-stop" ? guest : [],
+  );
+  if (!guide || guests.length === 0) return [];
+  const ids = await guide.pickMany(
+    "These containers use FUSE, so they have to be off during a backup. Which may be shut down every night?",
+    guests.map(({ id, title }) => [id, `shut down ${title} for its backup`]),
+    [],
+  );
+  return guests.filter(({ id }) => ids.includes(id));
+}
+
+function withStopTag(guest: Pick<GuestSetup, "settings">): string {
+  return [...new Set([...tagsOf(guest), STOP_TAG])].join(";");
+}
+
+function tagStep(guest: GuestSetup): Step {
+  const title = `give ${guest.title} the tag ${STOP_TAG}`;
+  const update = (text: string | undefined) =>
+    text && withSettings(text, new Map([["tags", withStopTag(parseGuestConfig(text))]]));
+  return {
+    name: `tag of guest ${guest.id}`,
+    title,
+    usually: "usually under 1 s",
+    async do(host) {
+      await editPveFile(
+        host,
+        configPath(guest, guest.home),
+        title,
+        update,
+        "remove the tag in the web interface",
+      );
+      return "done";
+    },
+  };
+}
