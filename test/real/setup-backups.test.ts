@@ -32,6 +32,7 @@ describeLab("without ZFS, the advice of tailmox setup leads to a passed test fai
       `pvesm set local --content rootdir,images; echo '${CONFIG}' > /etc/pve/lxc/120.conf`,
     );
     await lab.sh("pve1", "pvesm add dir vault --path /srv/vault --content backup --shared 1");
+    await lab.sh("pve1", "tailmox config set backup-copies off --yes");
   });
   afterAll(() => lab.close());
 

@@ -144,10 +144,13 @@ function firstWritesOf(node: SimNode, config: GuestConfig): Map<string, string> 
 }
 
 const VERSIONS = "5.1 5.2 6.0 6.1 6.2 7.0 7.1 7.2 8.0 8.1 8.2 9.0 9.1 9.2 10.0".split(" ");
+/** A guest of one home runs with this CPU type, so its host must have these flags. */
+const HASWELL =
+  "pni ssse3 sse4_1 sse4_2 popcnt aes avx avx2 bmi1 bmi2 f16c fma abm movbe xsave pcid invpcid erms";
 
 function setHardware(node: SimNode, { cpus = 32, memoryGib = 128 }: Home): void {
   const machines = VERSIONS.map((version) => `pc-i440fx-${version} pc-q35-${version}`);
-  node.write(HARDWARE, `machines ${machines.join(" ")}\n`);
+  node.write(HARDWARE, `machines ${machines.join(" ")}\nflags ${HASWELL}\n`);
   node.write("/proc/cpuinfo", "processor\t: 0\nmodel name\t: Simulated CPU\n".repeat(cpus));
   // Proxmox itself takes about 1.5 GiB.
   const [total, available] = [memoryGib * 2 ** 20, (memoryGib - 1.5) * 2 ** 20];

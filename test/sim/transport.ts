@@ -21,6 +21,7 @@ import { FAULT_TEXT, faults, resultOf } from "./faults.ts";
 import { passesFirewall } from "./firewall.ts";
 import { meters } from "./meter.ts";
 import { processFile } from "./processes.ts";
+import { ARCHIVE_ENDS } from "./programs/archive-copies.ts";
 import { replaceProgram } from "./programs/systemd.ts";
 import { thinStream } from "./programs/thin-streams.ts";
 import { receiveStream, sendStream } from "./programs/zfs-streams.ts";
@@ -277,6 +278,9 @@ export function transportOf(
     meter()?.(line, 0);
     intercept(line);
     if (program === "volumes.pl") return thinStream(assertConnected, args, caller);
+    if (program === "send-archive.sh")
+      return thinStream(assertConnected, ["send", ...args], caller, ARCHIVE_ENDS);
+    if (program === "receive-archive.sh") return thinStream(assertConnected, args, caller, ARCHIVE_ENDS);
     return argv[1] === "send"
       ? sendStream(assertConnected, argv.slice(2))
       : receiveStream(assertConnected, argv.slice(2), () => caller.afterChange?.());

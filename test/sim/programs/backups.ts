@@ -1,6 +1,8 @@
+import { COPIES_STORAGE } from "../../../src/model/records/backup-copies.ts";
+import { findArchive, type SimBackup } from "../archives.ts";
 import { portsFor } from "../cards.ts";
 import type { Simulator } from "../simulator.ts";
-import { assertEnabledOn } from "../storage-config.ts";
+import { assertEnabledOn, sectionOf } from "../storage-config.ts";
 import { listStorages } from "../storage-status.ts";
 import {
   allocate,
@@ -31,17 +33,6 @@ const BACKUP_MS = 30_000;
 const READ_ARCHIVE_MS = 6_000;
 export const RESTORE_MS = 120_000;
 export const RESCAN_MS = 10_000;
-
-interface SimBackup {
-  readonly volid: string;
-  readonly id: string;
-  readonly isVm: boolean;
-  readonly seconds: number;
-  readonly config: string;
-  readonly firewall: string | undefined;
-  /** The writes on each disk, by its key. */
-  readonly disks: ReadonlyMap<string, readonly string[]>;
-}
 
 interface Vault {
   readonly type: "nfs" | "pbs";
@@ -79,26 +70,28 @@ function diskLines(node: SimNode, config: string) {
   return [...config.matchAll(DISK_LINE)].filter(([, , volid = ""]) => isSimulated(node, volid));
 }
 
-/** What vzdump stores. */
+/** Adds a backup to the vault. */
 export function backUp(sim: World, id: string): void {
-  const { node: name = "", path = "" } = sim.nodes.find(({ isOn }) => isOn)?.db.guests.get(id) ?? {};
-  const node = sim.node(name);
-  const config = (node.read(path) ?? "").split("\n[")[0]?.replace(/^(?:unused\d+|parent):.*\n?/gm, "") ?? "";
+  const node = sim.node(sim.nodes.find(({ isOn }) => isOn)?.db.guests.get(id)?.node ?? "");
+  const content = contentOf(node, id);
+  vaults.get(sim)?.backups.push({ ...content, volid: `vault:backup/${id}/${sim.seconds}` });
+}
+
+/** What vzdump stores. */
+export function contentOf(node: SimNode, id: string): Omit<SimBackup, "volid"> {
+  const { path = "" } = node.db.guests.get(id) ?? {};
+  const config =
+    (node.read(path) ?? "").split("\n[")[0]?.replace(/^(?:unused\d+|parent|lock):.*\n?/gm, "") ?? "";
   const lines = diskLines(node, config);
   const disks = lines.flatMap(([line, key = "", volid = ""]) => {
     const isSaved = key.startsWith("mp") ? line.includes("backup=1") : !/backup=0|cloudinit/.test(line);
     if (key === "efidisk0" && !config.includes("bios: ovmf")) return [];
     return isSaved ? [[key, openVolume(node, volid).data] as const] : [];
   });
-  vaults.get(sim)?.backups.push({
-    ...{
-      volid: `vault:backup/${id}/${sim.seconds}`,
-      id,
-      isVm: !path.includes("/lxc/"),
-      seconds: sim.seconds,
-    },
+  return {
+    ...{ id, isVm: !path.includes("/lxc/"), seconds: node.world.seconds },
     ...{ config, firewall: node.read(`/etc/pve/firewall/${id}.fw`), disks: new Map(disks) },
-  });
+  };
 }
 
 /** The volume IDs of a guest's backups, with the oldest first. */
@@ -143,7 +136,7 @@ function withGivenMounts({ config }: SimBackup, args: readonly string[]): string
 async function restore(call: Call, volid: string, id: string): Promise<string> {
   const { world, node, args, sleep } = call;
   const vault = vaults.get(world);
-  const backup = vault?.backups.find((one) => one.volid === volid);
+  const backup = vault?.backups.find((one) => one.volid === volid) ?? findArchive(node, volid);
   if (!backup) throw new Exit(`unable to parse volume ID '${volid}'`, 255);
   const path = `/etc/pve/nodes/${node.name}/${backup.isVm ? "qemu-server" : "lxc"}/${id}.conf`;
   if (node.db.guests.has(id) && !(optionOf(args, "force") && node.read(path) !== undefined))
@@ -232,7 +225,12 @@ function storagesOf(node: SimNode, avail = Number.POSITIVE_INFINITY) {
     .map((one) => ({ ...one, avail: Math.min(one.avail, avail) }));
 }
 
-function answer(node: SimNode, vault: Vault, path: string, args: readonly string[]): unknown {
+function answer(
+  node: SimNode,
+  vault: Pick<Vault, "backups">,
+  path: string,
+  args: readonly string[],
+): unknown {
   if (path === "storage/vault/content") {
     return vault.backups.map(({ volid, id, isVm, seconds }) => ({
       ...{ volid, vmid: Number(id), content: "backup", subtype: isVm ? "qemu" : "lxc" },
@@ -290,10 +288,12 @@ export const overrides: Record<string, Program> = {
     const [, name, path = ""] = /^\/nodes\/([^/]+)\/(.*)$/.exec(args[1] ?? "") ?? [];
     if (args[0] !== "get" || !name || !world.node(name).isOn) return undefined;
     if (path === "storage") return JSON.stringify(storagesOf(world.node(name), vault?.freeBytes));
-    return vault && JSON.stringify(answer(world.node(name), vault, path, args));
+    const known = vault ?? (sectionOf(call.node, COPIES_STORAGE) && { backups: [] });
+    return known && JSON.stringify(answer(world.node(name), known, path, args));
   },
   pvesm({ world, node, args: [verb, volid = ""] }) {
-    if (verb !== "free" || !(vaults.has(world) || isOnThin(node, volid))) return undefined;
+    if (verb !== "free" || !(vaults.has(world) || sectionOf(node, COPIES_STORAGE) || isOnThin(node, volid)))
+      return undefined;
     if ([...node.remember(mountedContainers)].some((id) => volid.includes(`-${id}-`))) return "";
     const volume = findVolume(node, volid);
     // It exits with 0 although it cannot delete a volume that is in use.

@@ -38,7 +38,7 @@ function differences(data: readonly string[], base: readonly string[]): Part["bl
 const written = (blocks: Part["blocks"]) => blocks.filter(([, one]) => one !== HOLE);
 const bytesOf = (blocks: Part["blocks"]) => bytesIn(blocks.map(([, one]) => one));
 
-interface End {
+export interface End {
   readonly node: SimNode;
   readonly args: readonly string[];
   /** Keeps a volume open until the program ends. */
@@ -171,6 +171,7 @@ export function thinStream(
   connect: () => Promise<SimNode>,
   [verb = "", ...args]: readonly string[],
   caller: { readonly process: Process; readonly afterChange?: () => void },
+  ends = ENDS,
 ): StreamingProcess {
   const { promise: ended, resolve } = Promise.withResolvers<{ exitCode: number; stderr: string }>();
   const [input, output] = [new Pipe(), new Pipe()];
@@ -202,7 +203,7 @@ export function thinStream(
     };
     const open = (path: string) => lvOn(node, path).lv.users.add(process) && lvOn(node, path);
     const print = (line: string) => assertAlive().then(() => output.put(`${line}\n`));
-    const program = ENDS[verb];
+    const program = ends[verb];
     if (!program) throw new Error(`volumes.pl ${verb} is not simulated as a stream`);
     const fill = (chunk: Uint8Array) => assertAlive().then(() => output.fill(chunk));
     await program({ node, args, open, read, print, fill });

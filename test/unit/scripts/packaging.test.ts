@@ -81,3 +81,24 @@ test.each([
   });
   expect([status, stdout.split("left: ")[1]]).toEqual([0, `${masks.join(" ")}\n`]);
 });
+
+test.each([
+  ["exit 0", ""],
+  ["exit 1", "Take this node's guests out of the jobs"],
+])(
+  "prerm ends the backups of this node even without quorum, and keeps the archives: %s",
+  (timeout, advice) => {
+    const archive = { "var/lib/vz/tailmox-backups/dump/vzdump-lxc-100-2026_01_04-01_30_02.tar.gz": "data" };
+    const result = runInRoot("prerm", "remove", {
+      files: { ...archive, "etc/tailmox/backup-hook": "" },
+      programs: { systemctl: "", timeout },
+    });
+    expect(result).toMatchObject({
+      status: 0,
+      stdout: expect.stringContaining("The archives stay"),
+      stderr: expect.stringContaining(advice),
+    });
+    expect(result.calls.join()).toMatch(/copy --backups --uninstall.*stop tailmox-backup-copies/);
+    expect(result.files).toEqual(archive);
+  },
+);

@@ -3,6 +3,7 @@
 import { spyOn } from "bun:test";
 import type { FailoverResult } from "../../../src/guests/failover/failover.ts";
 import * as notify from "../../../src/health/monitor/notify.ts";
+import { untilIdle } from "../../sim/days.ts";
 import { EMPTY_HOST, type Home, type HomeGuest, loadHome, runsWithOwnData } from "../../sim/homes.ts";
 import { type Simulator, simulate } from "../../sim/simulator.ts";
 import { failover } from "../guests/failover/on-simulator.ts";
@@ -20,14 +21,26 @@ export interface Story {
   readonly asked: readonly string[];
 }
 
-/** Sets up pve1 with `home` and pve2 with `away`, lets the syncs finish, and then runs `body`. */
-export function afterSetup<T>(home: Home, body: (story: Story) => Promise<T>, away = EMPTY_HOST): Promise<T> {
+/**
+ * Sets up pve1 with `home` and pve2 with `away`, lets the syncs finish, and then runs `body`. An owner who `acceptsAll`
+ * selects every change of a disk, and every shutdown for a backup.
+ */
+export function afterSetup<T>(
+  home: Home,
+  body: (story: Story) => Promise<T>,
+  away = EMPTY_HOST,
+  acceptsAll = false,
+): Promise<T> {
   return simulate(LAYOUT, async (sim) => {
     using _mail = spyOn(notify, "mailToRoot").mockReturnValue({ name: "mail", send: async () => undefined });
     prepareSetup(sim);
     const guests = await loadHome(sim, home);
     await loadHome(sim, away, "pve2");
-    const { asked, guide } = newOwner(sim);
+    const all = guests.map(({ id }) => `+${id}`).join(" ");
+    const { asked, guide } = newOwner(
+      sim,
+      ...(acceptsAll ? [[/Which of these changes|Which may be shut down/, all] as const] : []),
+    );
     await typeSetup(sim, sim.node("pve1"), guide, {});
     const { screen, outcome } = await typeSetup(sim, sim.node("pve2"), guide, { join: "pve1" });
     await sim.wait(SYNC_MS);
@@ -38,6 +51,20 @@ export function afterSetup<T>(home: Home, body: (story: Story) => Promise<T>, aw
 
 /** A simulated transfer takes seconds, whatever its size, so this is enough for one run of the timer and of each job. */
 const SYNC_MS = 20 * 60_000;
+
+/** Plays a night: Proxmox's backup jobs run, and the timer starts the copies. */
+export async function passNight(sim: Simulator): Promise<void> {
+  // The scheduler has to see a new job before its time.
+  await sim.wait(60_000);
+  const minutesTo2 = Math.ceil((DAY_MS - ((sim.clock.trueNow() - 2 * 3_600_000) % DAY_MS)) / 60_000);
+  sim.clock.leap(minutesTo2);
+  await sim.wait(60_000);
+  await untilIdle(sim);
+  await sim.applySettings();
+  await untilIdle(sim);
+}
+
+const DAY_MS = 86_400_000;
 
 /**
  * Cuts the power of pve1 and of the devices at its site, and runs `tailmox failover pve1 --all` with the risks of a lost

@@ -44,7 +44,7 @@ test("replication is not done while pools of different names leave a guest witho
         `${zfs("rpool/data", "local-zfs")}\tnodes pve1\n\n${zfs("tank")}\tnodes pve2\n`,
       );
     const states = await runSetup(sim, { guide: owner(sim), skip: only("replication", "backups") });
-    expect(states).toMatchObject({ replication: "waiting", backups: "missing" });
+    expect(states).toMatchObject({ replication: "waiting", backups: "waiting" });
     expect(sim.output.join()).toContain("!! Cannot replicate guest 100");
     expect(sim.output.join(" ").replace(/\s+/g, " ")).toContain("zpool import tank rpool");
   }));

@@ -5,6 +5,7 @@ import * as notify from "../../../src/health/monitor/notify.ts";
 import { SETTINGS_STATE } from "../../../src/model/records/settings.ts";
 import {
   AUTO_REPLICATE,
+  BACKUP_COPIES,
   MONITOR,
   REPLICATE_RATE,
   REPLICATE_WINDOW,
@@ -284,7 +285,7 @@ test("the test failover runs no hookscript, and allows the time of --boot-timeou
     expect(tests.mock.calls[0]?.[1]).toMatchObject({ skipHookscripts: true, waitMs: 600_000 });
   }));
 
-test("without ZFS, it leads to a backup storage at another site", () =>
+test("without ZFS and without the copies of backups, it leads to a backup storage at another site", () =>
   simulate(PAIR, async (sim) => {
     const pve1 = sim.node("pve1");
     const storages = (more = "") =>
@@ -300,6 +301,7 @@ test("without ZFS, it leads to a backup storage at another site", () =>
       return text(sim);
     };
     storages();
+    await sim.run("pve1", ({ here }) => writeSettings(here, [[BACKUP_COPIES, "off"]]));
     pve1.write(
       "/etc/pve/nodes/pve1/qemu-server/110.conf",
       "onboot: 1\nscsi0: local-lvm:vm-110-disk-0,size=1G\n",

@@ -360,7 +360,7 @@ test.each<[string, Case, string]>([
           "lvm: lvm\n\nzfspool: roots\n\tpool p\n\tcontent rootdir\n\nzfspool: off\n\tpool o\n\tdisable\n",
       },
     },
-    "back up the guest to a storage at another site (tailmox help backups)",
+    "back up the guest to another site, which tailmox setup offers (tailmox help backups)",
   ],
   [
     "scsi1: zfs:vm-7-disk-0",

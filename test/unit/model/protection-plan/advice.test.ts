@@ -164,7 +164,7 @@ test(
       sim.node("pve1").write("/etc/pve/storage.cfg", root("pve1") + zfs("tank", "tank", "pve2"));
       expect(
         await runSetup(sim, { skip: STAGES.map(({ id }) => id).filter((id) => id !== "backups") }),
-      ).toMatchObject({ backups: "missing" });
+      ).toMatchObject({ backups: "waiting" });
       expect(sim.output.join(" ").replace(/\s+/g, " ")).toMatch(
         /To replicate guest 100 instead: .*import tank rpool/,
       );

@@ -1,0 +1,189 @@
+import { basename } from "node:path/posix";
+import { ARCHIVES_PATH } from "../../../src/model/records/backup-copies.ts";
+import { isOn, listOf, parseSections, type Section, setting } from "../../../src/pve/files/section-file.ts";
+import { nextRunMs } from "../../../src/pve/replication/schedule.ts";
+import { type ArchiveFile, archivesOn, findArchive, folderOn, pathOf } from "../archives.ts";
+import { fileSystemOf, readLarge, removeLarge, writeLarge } from "../large-files.ts";
+import { assertActive } from "../storage-status.ts";
+import { findVolume, kindOf, storageOf, volidsOn } from "../storages.ts";
+import { bytesIn, type Call, Exit, type Program, type SimNode, type World } from "../world.ts";
+import { contentOf } from "./backups.ts";
+import { editConfig, inTask, isContainer, parsedOn } from "./guest-tasks.ts";
+import { assertUnlocked, beginStart } from "./guests.ts";
+import { isActive, startUnit } from "./systemd.ts";
+
+/*
+ * Proxmox's scheduled backup jobs that write archives into a directory (docs/facts/proxmox.md#making-a-backup). An archive
+ * is as large as its guest's data, as if nothing could be compressed, and a backup takes half a minute.
+ */
+
+const BACKUP_MS = 30_000;
+const EXTENSIONS: Readonly<Record<string, string>> = { gzip: ".gz", zstd: ".zst", 0: "" };
+
+/** The jobs without a script run only in these simulations, because most tests only want a job to be there. */
+export const ownersJobsRun = new WeakSet<World>();
+const lastRuns = new WeakMap<SimNode, Map<string, number>>();
+const nodeLock = () => ({ isHeld: false });
+
+export const isBackingUp = (node: SimNode) => node.remember(nodeLock).isHeld;
+
+const jobsOn = ({ db }: SimNode) =>
+  db.derive("backup jobs", () => parseSections(db.files.get("/etc/pve/jobs.cfg") ?? ""));
+
+/** pvescheduler looks once a minute, and only with quorum. */
+export function tick(node: SimNode): void {
+  const { world } = node;
+  if (!world.isTickOf(60_000) || !node.canWrite) return;
+  for (const job of jobsOn(node).filter((one) => setting(one, "script") || ownersJobsRun.has(world))) {
+    const runs = lastRuns.get(node) ?? new Map<string, number>();
+    lastRuns.set(node, runs);
+    const known = runs.get(job.id) ?? world.clock.now();
+    const lastMs = isOn(job, "repeat-missed") ? known : Math.max(known, node.bootedMs);
+    const isDue = nextRunMs(setting(job, "schedule") ?? "", lastMs) <= world.clock.now();
+    runs.set(job.id, isDue ? world.clock.now() : lastMs);
+    if (isDue && setting(job, "enabled") !== "0") runJobNow(node, job.id);
+  }
+}
+
+/** "Run now" under Datacenter > Backup. */
+export function runJobNow(node: SimNode, id: string): void {
+  const unit = `vzdump-${id}.service`;
+  if (!isActive(node, unit)) startUnit(node, unit, { argv: ["backup-job", id], properties: new Map() });
+}
+
+async function backUpGuest(call: Call, job: Section, folder: string, id: string): Promise<void> {
+  const { world, node, sleep } = call;
+  assertUnlocked(node, id);
+  const isRunning = node.running.has(id);
+  const volids = [...parsedOn(node, id).settings]
+    .filter(([key, value]) => key === "rootfs" || (/^mp\d/.test(key) && value.includes("backup=1")))
+    .map(([, value]) => value.split(",")[0] ?? "");
+  const lacksSnapshots = volids.some((volid) => !["thin", "zfs"].includes(kindOf(node, volid) ?? ""));
+  const wanted = isRunning ? (setting(job, "mode") ?? "snapshot") : "stop";
+  const mode = wanted === "snapshot" && lacksSnapshots ? "suspend" : wanted;
+  const stamp = new Date(world.clock.now())
+    .toISOString()
+    .slice(0, 19)
+    .replace(/[-:]/g, "_")
+    .replace("T", "-");
+  const base = `${folder}/vzdump-${isContainer(node, id) ? "lxc" : "qemu"}-${id}-${stamp}`;
+  const target = `${base}.${isContainer(node, id) ? "tar" : "vma"}${EXTENSIONS[setting(job, "compress") ?? "0"]}`;
+  const isPosix = fileSystemOf(node, folder).type === "ext4";
+  const [temporary, unfinished] = [
+    isPosix ? `${base}.tmp/files` : `/var/tmp/vzdumptmp_${id}/files`,
+    `${base}.dat`,
+  ];
+  editConfig(node, id, { lock: "backup" });
+  try {
+    await runHook(call, job, ["backup-start", mode, id]);
+    if (mode === "stop") node.running.delete(id);
+    else if (/fuse=1/.test(parsedOn(node, id).settings.get("features") ?? ""))
+      world.defects.push(new Error(`vzdump has frozen container ${id}, which uses FUSE`));
+    world.log.push(`${node.name}: vzdump ${id} in the mode ${mode}`);
+    const { disks, ...content } = contentOf(node, id);
+    const bytes = bytesIn([...disks.values()].flat());
+    if (mode === "suspend") writeLarge(node, temporary, { bytes });
+    writeLarge(node, unfinished, { bytes });
+    await sleep(BACKUP_MS);
+    removeLarge(node, unfinished);
+    writeLarge<ArchiveFile>(node, target, { ...content, bytes, disks: [...disks] });
+    const kept = Number(/keep-last=(\d+)/.exec(setting(job, "prune-backups") ?? "")?.[1] ?? Infinity);
+    const prunable = archivesOn(node, setting(job, "storage") ?? "", id).filter(
+      (path) => !node.has(`${path}.protected`),
+    );
+    for (const path of prunable.slice(0, Math.max(0, prunable.length - kept))) removeLarge(node, path);
+  } finally {
+    for (const path of [temporary, unfinished]) removeLarge(node, path);
+    if (node.canWrite) editConfig(node, id, { lock: undefined });
+    if (isRunning && !node.running.has(id)) beginStart(node, id)();
+  }
+}
+
+/** Any script is taken for backup-hook.sh. */
+async function runHook(
+  { node, exec }: Call,
+  job: Section,
+  [phase, mode, id]: readonly string[],
+): Promise<void> {
+  const script = setting(job, "script");
+  if (script === undefined) return;
+  if (node.read(script) === undefined)
+    throw new Exit(`Error: The hook script '${script}' does not exist.`, 255);
+  if (phase !== "backup-start") return;
+  for (const name of node.list(ARCHIVES_PATH).filter((one) => /\.(?:dat|tmp)$/.test(one)))
+    removeLarge(node, `${ARCHIVES_PATH}/${name}`);
+  await exec(["tailmox", "copy", "--before-backup", `${id}-${mode}`]);
+}
+
+export const overrides: Record<string, Program> = {
+  async "backup-job"(call) {
+    const { world, node, args, sleep } = call;
+    const job = jobsOn(node).find(({ id }) => id === args[0]);
+    if (!job || (setting(job, "node") ?? node.name) !== node.name) return "";
+    const named = isOn(job, "all") ? [...node.db.guests.keys()] : listOf(setting(job, "vmid"));
+    const own = named.filter((id) => node.db.guests.get(id)?.node === node.name);
+    if (own.length === 0) return "";
+    const report = (what: string) => (error: unknown) => {
+      if (!(error instanceof Exit)) world.defects.push(error);
+      world.log.push(
+        `${node.name}: vzdump ${what} failed: ${error instanceof Error ? error.message : error}`,
+      );
+    };
+    const lock = node.remember(nodeLock);
+    while (lock.isHeld) await sleep(1_000);
+    lock.isHeld = true;
+    const work = async () => {
+      await runHook(call, job, ["job-init"]);
+      const storage = setting(job, "storage") ?? "local";
+      assertActive(node, storage);
+      const folder = folderOn(node, storage);
+      if (!folder) throw new Exit(`can't use storage '${storage}' for backups - wrong content type`, 255);
+      for (const id of own)
+        await inTask(call, "vzdump", id, () => backUpGuest(call, job, folder, id)).catch(report(id));
+    };
+    await work().catch(report(job.id));
+    lock.isHeld = false;
+    return "";
+  },
+  pvesh({ world, node: here, args: [verb, path = "", option, value = ""] }) {
+    const [, name = "", rest = ""] = /^\/nodes\/([^/]+)\/(.*)$/.exec(path) ?? [];
+    if (verb !== "get" || !name) return undefined;
+    const node = name === here.name ? here : world.node(name);
+    if (!node.isOn) return undefined;
+    if (rest === "vzdump/extractconfig") return JSON.stringify(findArchive(node, value)?.config);
+    const storage = /^storage\/(.+)\/content$/.exec(rest)?.[1] ?? "";
+    if (option === "--vmid" && ["directory", "shared"].includes(kindOf(node, `${storage}:disk`) ?? "")) {
+      assertActive(node, storage);
+      const volids = [...volidsOn(node), ...world.shared.keys()].filter(
+        (volid) => storageOf(volid) === storage && volid.includes(`-${value}-`),
+      );
+      return JSON.stringify(
+        volids.map((volid) => ({ volid, used: bytesIn(findVolume(node, volid)?.data ?? []) })),
+      );
+    }
+    if (value !== "backup" || !folderOn(node, storage)) return undefined;
+    assertActive(node, storage);
+    return JSON.stringify(
+      archivesOn(node, storage).map((one) => {
+        const { id, isVm, seconds, bytes } = readLarge<ArchiveFile>(node, one) ?? {};
+        const volid = `${storage}:backup/${basename(one)}`;
+        return {
+          volid,
+          vmid: Number(id),
+          content: "backup",
+          subtype: isVm ? "qemu" : "lxc",
+          ctime: seconds,
+          size: bytes,
+        };
+      }),
+    );
+  },
+  pvesm({ node, args: [verb, volid = ""] }) {
+    if (verb !== "free" || !volid.includes(":backup/vzdump-")) return undefined;
+    assertActive(node, storageOf(volid));
+    const path = pathOf(node, volid) ?? "";
+    if (node.has(`${path}.protected`)) throw new Exit(`cannot remove protected volume '${volid}'`, 255);
+    removeLarge(node, path);
+    return "";
+  },
+};

@@ -1,0 +1,234 @@
+/** The copy to the other site, through failures and beside other transfers. */
+
+import { expect, test } from "bun:test";
+import { ARCHIVES_PATH, COPIES_UNIT, INCOMING_PATH } from "../../../../src/model/records/backup-copies.ts";
+import { rateOf } from "../../../../src/model/transfers/decide.ts";
+import { copyBackups } from "../../../../src/services/backup-copies.ts";
+import { failEachCommand } from "../../../sim/fail-each.ts";
+import { damagedCopies, rsyncTraffic } from "../../../sim/programs/archive-copies.ts";
+import { runJobNow } from "../../../sim/programs/archive-jobs.ts";
+import { editConfig } from "../../../sim/programs/guest-tasks.ts";
+import { isActive } from "../../../sim/programs/systemd.ts";
+import { killAtEachChange, type Simulator, simulate } from "../../../sim/simulator.ts";
+import { limitUplinks, ratesOf } from "../../../sim/uplink.ts";
+import { largeWrite } from "../../../sim/world.ts";
+import { passNight } from "../../setup/home-story.ts";
+import { bootHome, cutPower, failOverAll } from "../from-backup/two-homes.ts";
+import {
+  backUpNow,
+  container,
+  copiesOn,
+  copyNow,
+  GIB,
+  jobsIn,
+  lastWritesOn,
+  loadPair,
+  PAIR,
+  type Pair,
+  problemsIn,
+  promisesIn,
+  switchCopies,
+} from "./pair.ts";
+
+function writeLots(sim: Simulator, bytes: number, id = "100"): string {
+  const write = largeWrite(`data ${sim.nextSerial()}`, bytes);
+  for (const disk of sim.node("pve1").running.get(id) ?? []) disk.data = [...disk.data, write];
+  return write;
+}
+
+/** pve2 has last night's archive, and tonight's has 1 GiB more. Returns the last write in each. */
+async function secondNight(sim: Simulator, pair?: Pair): Promise<[string, string]> {
+  await loadPair(sim, pair);
+  await switchCopies(sim, "on");
+  const [first = ""] = sim.write("100");
+  await passNight(sim);
+  const second = writeLots(sim, GIB);
+  await backUpNow(sim);
+  sim.clock.leap(10);
+  rsyncTraffic.delete(sim);
+  return [first, second];
+}
+
+function expectCopied(sim: Simulator, write: string): void {
+  expect([lastWritesOn(sim, "pve2"), sim.node("pve2").find(INCOMING_PATH)]).toEqual([[write], []]);
+  expect(promisesIn(sim)[0]).toMatchObject({ last: { archive: copiesOn(sim, "pve2", "100")[0] } });
+  expect(promisesIn(sim)[0]?.obstacle).toBeUndefined();
+}
+
+test("only the difference is sent, and the previous copy goes when the new one is there", () =>
+  simulate(PAIR, async (sim) => {
+    const [, second] = await secondNight(sim);
+    await copyNow(sim);
+    expectCopied(sim, second);
+    expect(rsyncTraffic.get(sim)).toBe(GIB);
+  }));
+
+test("wherever the service is killed, pve2 has a complete archive, and the copy resumes", async () => {
+  const kills = await killAtEachChange(PAIR, async (sim, interrupted) => {
+    const writes = await secondNight(sim);
+    await interrupted("pve1", copyBackups);
+    expect([[writes[0]], writes, [writes[1]]]).toContainEqual<unknown>(lastWritesOn(sim, "pve2"));
+    await copyNow(sim);
+    expectCopied(sim, writes[1]);
+    expect(rsyncTraffic.get(sim)).toBeLessThanOrEqual(1.25 * GIB);
+  });
+  expect(kills).toBeGreaterThan(10);
+}, 300_000);
+
+test(
+  "any command of the copy may fail",
+  () =>
+    failEachCommand(
+      PAIR,
+      async (sim, disturbed) => {
+        const [, second] = await secondNight(sim);
+        await disturbed(() => sim.run("pve1", copyBackups, { isService: true }));
+        expect(lastWritesOn(sim, "pve2")).not.toBeEmpty();
+        await copyNow(sim);
+        expectCopied(sim, second);
+      },
+      { always: /list-archives|pvesm free|receive-archive/ },
+    ),
+  900_000,
+);
+
+test.each(["pve1", "pve2"])(
+  "a power cut of %s in the middle keeps the previous copy and the progress",
+  (name) =>
+    simulate(PAIR, async (sim) => {
+      const [first, second] = await secondNight(sim);
+      await sim.applySettings();
+      while ((rsyncTraffic.get(sim) ?? 0) < GIB / 2) await sim.wait(1_000);
+      await sim.wait(1_000);
+      await sim.crash(name);
+      await sim.wait(60_000);
+      expect(lastWritesOn(sim, "pve2")).toEqual([first]);
+      await sim.boot(name);
+      await copyNow(sim);
+      expectCopied(sim, second);
+      expect(rsyncTraffic.get(sim)).toBeLessThanOrEqual(1.25 * GIB);
+    }),
+);
+
+test("what a power cut leaves of a backup is never copied, and is deleted before the next one", () =>
+  simulate(PAIR, async (sim) => {
+    const [, second] = await secondNight(sim);
+    const pve1 = sim.node("pve1");
+    runJobNow(pve1, "tailmox-backups");
+    await sim.wait(20_000);
+    await sim.crash("pve1");
+    await bootHome(sim);
+    // Proxmox removes this lock when it starts the guests.
+    editConfig(pve1, "100", { lock: undefined });
+    expect(pve1.list(ARCHIVES_PATH)).toHaveLength(3);
+    await copyNow(sim);
+    expectCopied(sim, second);
+    await backUpNow(sim);
+    expect(pve1.list(ARCHIVES_PATH)).toHaveLength(1);
+  }));
+
+test("a node that has been off for weeks gets only the newest archive, without an error meanwhile", () =>
+  simulate(PAIR, async (sim) => {
+    await secondNight(sim);
+    await sim.crash("pve2");
+    for (let night = 0; night < 21; night++) await passNight(sim);
+    const newest = writeLots(sim, GIB);
+    await passNight(sim);
+    expect([lastWritesOn(sim, "pve1"), await problemsIn(sim)]).toEqual([[newest], []]);
+    await sim.boot("pve2");
+    await copyNow(sim);
+    expectCopied(sim, newest);
+    expect(rsyncTraffic.get(sim)).toBe(2 * GIB);
+  }));
+
+test("a damaged copy never replaces the previous one, and is reported if that goes on", () =>
+  simulate(PAIR, async (sim) => {
+    const [first, second] = await secondNight(sim);
+    damagedCopies.add(sim);
+    await copyNow(sim);
+    expect(await problemsIn(sim)).toEqual([]);
+    for (let round = 0; round < 4; round++) await copyNow(sim);
+    expect(lastWritesOn(sim, "pve2")).toEqual([first]);
+    expect(await problemsIn(sim)).toMatchObject([
+      { id: "backup-copy-failed", guest: "100", why: expect.stringContaining("differs") },
+    ]);
+    damagedCopies.delete(sim);
+    await copyNow(sim);
+    expectCopied(sim, second);
+  }));
+
+test("a copy that the owner has protected stays", () =>
+  simulate(PAIR, async (sim) => {
+    const writes = await secondNight(sim);
+    sim.node("pve2").write(`${ARCHIVES_PATH}/${copiesOn(sim, "pve2")[0]}.protected`, "");
+    await copyNow(sim);
+    expect([lastWritesOn(sim, "pve2"), promisesIn(sim)[0]?.obstacle]).toEqual([writes, undefined]);
+  }));
+
+test("after a failover, the backups go the other way, and the failed node sends no old one", () =>
+  simulate(PAIR, async (sim) => {
+    await secondNight(sim);
+    await cutPower(sim);
+    await sim.run("pve2", failOverAll);
+    await sim.applySettings();
+    const away = sim.write("100");
+    await passNight(sim);
+    expect(jobsIn(sim, "pve2")["tailmox-backups"]?.vmid).toBe("100");
+    await bootHome(sim);
+    await copyNow(sim);
+    expect([lastWritesOn(sim, "pve1"), lastWritesOn(sim, "pve2")]).toEqual([away, away]);
+  }));
+
+async function slowFirstCopy(sim: Simulator, guests: Pair["guests"], mbit: number): Promise<void> {
+  await loadPair(sim, { guests });
+  await switchCopies(sim, "on");
+  await backUpNow(sim);
+  limitUplinks(sim, mbit);
+  await sim.applySettings();
+}
+
+test("without traffic shaping a copy takes half of the link, and it stops when the setting is switched off", () =>
+  simulate(PAIR, async (sim) => {
+    await slowFirstCopy(sim, { 100: container("100", 10) }, 10);
+    await sim.wait(10_000);
+    const startMs = sim.clock.monotonic();
+    await sim.wait(60_000);
+    for (const mbit of ratesOf(sim.node("pve1"), startMs, 20)) expect(mbit).toBeWithin(4.5, 5.1);
+    await switchCopies(sim, "off");
+    await sim.wait(30_000);
+    await sim.applySettings();
+    expect([isActive(sim.node("pve1"), COPIES_UNIT), sim.node("pve2").find(INCOMING_PATH)]).toEqual([
+      false,
+      [],
+    ]);
+  }));
+
+test(
+  "a long first copy lets a smaller archive pass, and then goes on",
+  () =>
+    simulate(PAIR, async (sim) => {
+      await slowFirstCopy(sim, { 100: container("100", 6), 101: container("101", 0.05) }, 10);
+      await sim.wait(5 * 60_000);
+      const newer = sim.write("101");
+      await backUpNow(sim);
+      while (lastWritesOn(sim, "pve2", "101")[0] !== newer[0]) await sim.wait(10_000);
+      expect(copiesOn(sim, "pve2", "100")).toEqual([]);
+      await sim.wait(30_000);
+      expect(isActive(sim.node("pve1"), COPIES_UNIT)).toBe(true);
+    }),
+  300_000,
+);
+
+test("a replica's sync goes before a backup, however large it is, and a backup before restore points", () => {
+  const link = { limitMbit: 20, proxmoxMbit: 0, linkMbit: undefined };
+  const [sync, backup, point] = (["current", "backup", "history"] as const).map((kind, index) => ({
+    id: kind,
+    guest: kind,
+    to: "pve2",
+    kind,
+    leftBytes: 1e9 / 10 ** index,
+  }));
+  if (!sync || !backup || !point) throw new Error("a demand is missing");
+  expect([rateOf(sync, [backup], link), rateOf(backup, [sync], link)]).toEqual([16, 4]);
+  expect(rateOf(backup, [point], link)).toBeGreaterThan(19);
+});

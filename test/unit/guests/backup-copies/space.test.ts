@@ -1,0 +1,170 @@
+/** Neither archives nor vzdump's temporary files fill a file system or a pool. The simulated archives do not compress. */
+
+import { expect, test } from "bun:test";
+import { INCOMING_PATH } from "../../../../src/model/records/backup-copies.ts";
+import { zfsFillOf } from "../../../sim/pool-space.ts";
+import { rsyncTraffic } from "../../../sim/programs/archive-copies.ts";
+import { type Simulator, simulate } from "../../../sim/simulator.ts";
+import { fillThinPool } from "../../../sim/thin-pools.ts";
+import { passNight } from "../../setup/home-story.ts";
+import {
+  backUpNow,
+  container,
+  copiesOn,
+  copyNow,
+  GIB,
+  LOCAL,
+  lastWritesOn,
+  loadPair,
+  PAIR,
+  problemsIn,
+  promisesIn,
+  rootPeakOf,
+  setUpBackups,
+  switchCopies,
+  ZFS_AWAY,
+} from "./pair.ts";
+
+/** They have 40 and 4 GiB of data. */
+const guests = { 100: container("100", 100), 101: container("101", 10) };
+const idsOn = (sim: Simulator, node: string) => copiesOn(sim, node).map((name) => name.split("-")[2]);
+
+function use(sim: Simulator, node: string, gib: number): void {
+  const root = sim.node(node).fileSystems.get("/var/lib/vz");
+  if (root) root.otherBytes += gib * GIB;
+}
+
+test("a container whose archive would fit at home, but not with its temporary files, is skipped until there is room", () =>
+  simulate(PAIR, async (sim) => {
+    await loadPair(sim, { guests, home: { local: [225, 140] }, away: { local: [200, 4] } });
+    await switchCopies(sim, "on");
+    expect(sim.output.join()).toContain("!! The archives may not all fit on pve1");
+    await passNight(sim);
+    expect([idsOn(sim, "pve2"), sim.runningOn("100")]).toEqual([["101"], ["pve1"]]);
+    expect(await problemsIn(sim)).toMatchObject([
+      { id: "backup-copy-no-room", what: "pve1 has no room for the backup of guest 100" },
+    ]);
+    use(sim, "pve1", -30);
+    await passNight(sim);
+    expect([idsOn(sim, "pve2"), await problemsIn(sim)]).toEqual([["100", "101"], []]);
+    expect(rootPeakOf(sim, "pve1")).toBeWithin(0.8, 0.9);
+  }));
+
+test("at home, an archive gives way to the next backup only once it has been copied", () =>
+  simulate(PAIR, async (sim) => {
+    await loadPair(sim, {
+      guests: { 100: guests[100] },
+      home: { local: [225, 110] },
+      away: { local: [200, 4] },
+    });
+    await switchCopies(sim, "on");
+    const first = sim.write("100");
+    await backUpNow(sim);
+    const second = sim.write("100");
+    await backUpNow(sim);
+    expect(lastWritesOn(sim, "pve1")).toEqual(first);
+    await copyNow(sim);
+    await backUpNow(sim);
+    expect([lastWritesOn(sim, "pve1"), lastWritesOn(sim, "pve2")]).toEqual([second, first]);
+    expect(rootPeakOf(sim, "pve1")).toBeLessThan(0.9);
+  }));
+
+test("the temporary directory of /etc/vzdump.conf counts too", () =>
+  simulate(PAIR, async (sim) => {
+    const storages = `${LOCAL}dir: scratch\n\tpath /mnt/scratch\n\tcontent iso\n\tnodes pve1\n`;
+    await loadPair(sim, {
+      storages,
+      guests,
+      home: { local: [500, 50], scratch: [30] },
+      away: { local: [200, 4] },
+    });
+    sim.node("pve1").write("/etc/vzdump.conf", "#tmpdir: DIR\ntmpdir: /mnt/scratch/tmp/\n");
+    sim.node("pve1").write("/mnt/scratch/tmp/.keep", "");
+    await switchCopies(sim, "on");
+    await passNight(sim);
+    expect([idsOn(sim, "pve2"), promisesIn(sim)[0]?.obstacle?.reason]).toEqual([
+      ["101"],
+      expect.stringContaining("in /mnt/scratch/tmp "),
+    ]);
+  }));
+
+test("a guest that could not be renewed at the other site is not copied, and setup then makes room in the thin pool", () =>
+  simulate(PAIR, async (sim) => {
+    await loadPair(sim, { guests, away: { local: [94, 4], "local-lvm": [794] } });
+    await switchCopies(sim, "on");
+    await passNight(sim);
+    expect(idsOn(sim, "pve2")).toEqual(["101"]);
+    expect(await problemsIn(sim)).toMatchObject([
+      { what: "pve2 has no room for the backup of guest 100", fix: expect.stringContaining("tailmox setup") },
+    ]);
+    await setUpBackups(sim);
+    expect(idsOn(sim, "pve2")).toEqual(["101"]);
+    await copyNow(sim);
+    await passNight(sim);
+    expect([idsOn(sim, "pve2"), await problemsIn(sim), await setUpBackups(sim)]).toEqual([
+      ["100", "101"],
+      [],
+      "done",
+    ]);
+    expect(rootPeakOf(sim, "pve2")).toBeLessThan(0.1);
+
+    // df knows nothing of this.
+    fillThinPool(sim.node("pve2"), { data: 0.87 });
+    const [large, small] = [lastWritesOn(sim, "pve2"), sim.write("101")];
+    sim.write("100");
+    await passNight(sim);
+    expect([lastWritesOn(sim, "pve2"), lastWritesOn(sim, "pve2", "101")]).toEqual([large, small]);
+    expect(await problemsIn(sim)).toMatchObject([{ id: "backup-copy-no-room", guest: "100" }]);
+    expect(sim.node("pve2").recordOf("pve/data").peak).toBeLessThan(0.9);
+  }));
+
+test("on ZFS, the limit is that of the whole pool", () =>
+  simulate(PAIR, async (sim) => {
+    await loadPair(sim, { storages: LOCAL + ZFS_AWAY, guests, away: { "local-zfs": [1000, 850] } });
+    await switchCopies(sim, "on");
+    await passNight(sim);
+    expect([idsOn(sim, "pve2"), await problemsIn(sim)]).toMatchObject([
+      ["101"],
+      [{ id: "backup-copy-no-room" }],
+    ]);
+    expect(zfsFillOf(sim.node("pve2"))).toBeLessThan(0.9);
+  }));
+
+test("a copy is given up if something else takes the space meanwhile", () =>
+  simulate(PAIR, async (sim) => {
+    await loadPair(sim, { guests: { 100: container("100", 50) } });
+    await switchCopies(sim, "on");
+    await backUpNow(sim);
+    await sim.applySettings();
+    while (!rsyncTraffic.get(sim)) await sim.wait(1_000);
+    use(sim, "pve2", 72);
+    await sim.wait(60_000);
+    expect([idsOn(sim, "pve2"), sim.node("pve2").find(INCOMING_PATH)]).toEqual([[], []]);
+    expect(promisesIn(sim)[0]?.obstacle).toMatchObject({ code: "no-room", node: "pve2" });
+  }));
+
+test("a first copy goes to another node if the first one has no room", () =>
+  simulate(
+    { ...PAIR, nodes: 3, qdevice: false, namedSites: { home: ["pve1"], parents: ["pve2", "pve3"] } },
+    async (sim) => {
+      await loadPair(sim);
+      use(sim, "pve2", 78);
+      await switchCopies(sim, "on");
+      await passNight(sim);
+      await passNight(sim);
+      expect([idsOn(sim, "pve2"), idsOn(sim, "pve3"), await problemsIn(sim)]).toEqual([[], ["100"], []]);
+    },
+  ));
+
+test("a container without a size is measured, and is not backed up while that fails", () =>
+  simulate(PAIR, async (sim) => {
+    await loadPair(sim, {
+      guests: { 100: "hostname: ct100\nrootfs: local:100/subvol-100-disk-0.subvol,size=0T\n" },
+    });
+    await switchCopies(sim, "on");
+    await backUpNow(sim);
+    expect([idsOn(sim, "pve1"), promisesIn(sim)[0]?.obstacle?.code]).toEqual([[], "failed"]);
+    sim.node("pve1").write("/var/lib/vz/images/100/subvol-100-disk-0.subvol/etc/hostname", "ct100");
+    await backUpNow(sim);
+    expect([idsOn(sim, "pve1"), promisesIn(sim)[0]?.obstacle]).toEqual([["100"], undefined]);
+  }));

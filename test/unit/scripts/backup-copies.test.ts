@@ -1,0 +1,70 @@
+import { expect, test } from "bun:test";
+import { runScript } from "./sandbox.ts";
+
+const DUMP = "@ARCHIVES@";
+const BASE = "vzdump-lxc-100-2026_01_06-01_30_02";
+const hook = (phase: string, files: Record<string, string> = {}) =>
+  runScript("guests/backup-copies/backup-hook.sh", [phase, "suspend", "100"], {
+    files,
+    programs: { "@PROGRAM@": "exit 4" },
+    // The script sets its own PATH, in which the mocks would be missing.
+    prelude: `TARGET=/dump/${BASE}.tar.gz\nmocks=$PATH\nmkdir usr\nln -s "$mocks" usr/bin\n`,
+  });
+
+test("the hook asks tailmox only before a guest's backup, and passes on its refusal", () => {
+  expect(hook("job-start")).toMatchObject({ status: 0, calls: [] });
+  expect(hook("backup-start")).toMatchObject({
+    status: 4,
+    calls: ["@PROGRAM@ copy --before-backup 100-suspend"],
+  });
+});
+
+test("the hook deletes what an interrupted backup has left, but not the directory of the present one", () => {
+  const old = `${DUMP}/vzdump-lxc-100-2026_01_05-01_30_02`;
+  const kept = { [`${DUMP}/${BASE}.tmp/a`]: "", [`${old}.tar.gz`]: "", [`${old}.log`]: "" };
+  const { files } = hook("backup-start", {
+    ...kept,
+    [`${old}.tar.dat`]: "",
+    [`${old}.tmp/etc/hostname`]: "",
+  });
+  expect(files).toEqual(kept);
+});
+
+const PATH = "var/lib/vz/tailmox-backups";
+const FSTAB = "/dev/pve/root / ext4 defaults 0 1";
+const mount = (programs: Record<string, string> = {}, files: Record<string, string> = {}) =>
+  runScript("model/disks/thin/mount-archives.sh", ["/dev/pve/tailmox-backups", `/${PATH}`], {
+    files: { "var/run/vzdump.lock": "", "etc/fstab": FSTAB, [`${PATH}/dump/archive`]: "data", ...files },
+    programs: {
+      ...Object.fromEntries(
+        ["flock", "mkfs.ext4", "mount", "umount", "rsync", "sync"].map((name) => [name, ""]),
+      ),
+      ...{ blkid: "exit 2", mountpoint: "exit 32", ...programs },
+    },
+  });
+
+test("the archives are copied onto a new volume before it takes their place, and fstab only gains a line", () => {
+  const { status, calls, files } = mount();
+  expect(status).toBe(0);
+  expect(calls.join()).toMatch(
+    /mkfs\.ext4.*mount -o discard.*rsync.*umount.*mount \/var\/lib\/vz\/tailmox-backups$/,
+  );
+  expect(files["etc/fstab"]).toStartWith(`${FSTAB}\n`);
+  expect(files["etc/fstab"]).toMatch(/tailmox-backups ext4 discard,nofail.* 0 0\n$/);
+});
+
+test.each([
+  ["a backup runs", { flock: "exit 1" }],
+  ["the volume cannot be read", { blkid: "exit 4" }],
+  ["the archives cannot be copied", { blkid: "", rsync: "exit 11" }],
+])("nothing is formatted or deleted if %s", (_, programs) => {
+  const { status, calls, files } = mount(programs);
+  expect([status === 0, calls.join().includes("mkfs")]).toEqual([false, false]);
+  expect([files[`${PATH}/dump/archive`], files["etc/fstab"]]).toEqual(["data", FSTAB]);
+});
+
+test("a second run only deletes what the first has left", () => {
+  const { calls, files } = mount({ blkid: "", mountpoint: "" }, { [`${PATH}.old/dump/archive`]: "data" });
+  expect(calls.map((call) => call.split(" ")[0])).toEqual(["flock", "blkid", "mountpoint"]);
+  expect(Object.keys(files).filter((name) => name.startsWith(PATH))).toEqual([`${PATH}/dump/archive`]);
+});
