@@ -28,6 +28,7 @@ prepare)
   ;;
 receive)
   read -r server
+  printf '\nstart-of-rsync\n'
   set -f
   # shellcheck disable=SC2086 # The words are rsync's own options.
   exec rsync ${server#rsync }

@@ -27,17 +27,19 @@ import { type ArchiveCopy, copyArchive } from "../../../src/storage/archives/rsy
 import { paced } from "../../../src/storage/pipe.ts";
 
 const withRsync = await ensureRsync();
-const hostCalled = (name: string) =>
+const hostCalled = (name: string, login: readonly string[] = []) =>
   openHost(
     {
       ...localTransport(name),
       run: (argv, options) => run([...withRsync, ...argv], options),
-      spawn: (argv, signal) => spawn([...withRsync, ...argv], signal),
+      spawn: (argv, signal) => spawn([...withRsync, ...login, ...argv], signal),
     },
     openGate(noJournal),
     noJournal,
   );
-const [from, to] = [hostCalled("pve1"), hostCalled("pve2")];
+const from = hostCalled("pve1");
+/** Its root has a .bashrc that prints a greeting. */
+const to = hostCalled("pve2", ["sh", "-c", 'printf "Welcome\\nto pve2"; exec "$@"', "login"]);
 
 const MB = 1e6;
 const [MONDAY, TUESDAY] = [
@@ -125,6 +127,15 @@ test("a later copy keeps its progress and its basis, even if the second attempt 
   }
   expect(await copy()).toBeWithin(MB, 1.5 * MB);
   expect([has(TUESDAY, tuesday), has(MONDAY, monday)]).toEqual([true, true]);
+});
+
+test("both ends stop if tailmox gives up in the middle, and the next copy resumes", async () => {
+  const givingUp: ArchiveCopy["pace"] = async function* (stream) {
+    yield* cutAfter(15 * MB)(stream, () => undefined);
+    throw new Error("given up");
+  };
+  await expect(copy(givingUp)).rejects.toThrow("given up");
+  expect(await copy()).toBeLessThan(7 * MB);
 });
 
 test("after a power failure, rsync's temporary file is used as far as it has reached the disk", async () => {
