@@ -51,7 +51,9 @@ async function tryTargets(
     });
     if (!error) return isPaused ? "paused" : "ended";
     console.log(`${archive.name} was not copied to ${name}: ${reasonOf(error)}`);
-    if (error.code === "E_MEMBER_UNREACHED") break;
+    // The last write of the record may have timed out after it took effect. Nothing would then end the obstacle.
+    const isRecorded = (await readCopies(cluster)).some(({ last }) => last?.archive === archive.name);
+    if (isRecorded || error.code === "E_MEMBER_UNREACHED") break;
     const code = lacksRoom(error) ? "no-room" : "failed";
     if (name === copy.to) await recordObstacle(cluster, copy, { code, node: name, reason: reasonOf(error) });
     if (code === "failed") break;

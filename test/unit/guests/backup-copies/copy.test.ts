@@ -87,7 +87,7 @@ test(
         await copyNow(sim);
         expectCopied(sim, second);
       },
-      { always: /list-archives|pvesm free|receive-archive/ },
+      { always: /list-archives|pvesm free|receive-archive|change-pve/ },
     ),
   900_000,
 );
