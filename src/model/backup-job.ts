@@ -9,7 +9,7 @@ import {
   setting,
   withSetting,
 } from "../pve/files/section-file.ts";
-import { JOB_COMPRESSION } from "../storage/archives/rsync.ts";
+import { JOB_OPTIONS } from "../storage/archives/rsync.ts";
 import { BACKUP_HOOK, type BackupCopy, COPIES_PATH, COPIES_STORAGE } from "./records/backup-copies.ts";
 
 export const JOBS_CFG = "/etc/pve/jobs.cfg";
@@ -55,7 +55,7 @@ export function withOwnJobs(text: string, copies: readonly BackupCopy[]): string
     const initial = {
       comment: "Made by tailmox for guests without a replica. See tailmox help backups",
       ...first,
-      compress: JOB_COMPRESSION,
+      ...JOB_OPTIONS,
       "notes-template": "{{guestname}}",
       "prune-backups": "keep-last=1",
       script: BACKUP_HOOK,

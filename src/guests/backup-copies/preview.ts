@@ -78,8 +78,8 @@ function named(some: readonly PlannedBackup[]): string {
   return formatGuests(some.map(({ guest }) => guest.id));
 }
 
-/** gzip on one core of a small host (docs/evidence/README.md#backup-copies). */
-const BACKUP_BYTES_PER_MS = 20_000;
+/** gzip on one core (docs/evidence/README.md#backup-copies). */
+const BACKUP_BYTES_PER_MS = 24_000;
 
 const INTERRUPTIONS = {
   snapshot: (guests: string) => `The backup of ${guests} needs at most a freeze of a few seconds.`,
@@ -109,7 +109,7 @@ function jobLines(sized: readonly Sized[]): string[] {
         ? copied
         : [
             copied,
-            `!! That job compresses with ${compression}, so each archive is sent nearly in full. With gzip, only the difference is.`,
+            `!! That job compresses with ${compression}, so most of each archive is sent every time. With gzip, far less is (tailmox help backups).`,
           ];
     }),
   ];
@@ -126,7 +126,7 @@ async function trafficOf(cluster: Cluster, settings: Settings, own: readonly Siz
   const mbit = Math.min(link, (await ownRate(cluster, settings, from, to)) ?? link);
   return [
     `The first copies from ${from} to ${to} send up to ${size(sum(own))}, which takes ${longTime(sendingMs(sum(own), mbit))} at ${formatRate(mbit)}. ` +
-      "Later ones send about what has changed. Replicas go first.",
+      "For a quiet guest, later ones send a twentieth to a quarter of its archive. Replicas go first.",
   ];
 }
 

@@ -10,8 +10,11 @@ import type { Archive } from "./archives.ts";
 import receiveScript from "./receive-archive.sh" with { type: "text" };
 import sendScript from "./send-archive.sh" with { type: "text" };
 
-/** The compression of tailmox's job. It and the options below are measured in docs/evidence/README.md#backup-copies. */
-export const JOB_COMPRESSION = "gzip";
+/**
+ * The options of a backup job whose archives differ least. With more workers, a VM's blocks come in another order each
+ * night. These and rsync's options below are measured in docs/evidence/README.md#backup-copies.
+ */
+export const JOB_OPTIONS = { compress: "gzip", performance: "max-workers=1" };
 
 /** Whether an unchanged part of a guest gives the same bytes in the next archive. The default is vzdump's. */
 export function sendsDifference(compression = "0"): boolean {

@@ -120,7 +120,12 @@ test("the job follows the guests, and keeps what the owner has changed in it and
     const mine = "# mine\nvzdump: weekly\n\tschedule sun 04:00\n\tvmid 101\n\tstorage local\n";
     pve1.write(JOBS, mine);
     await switchCopies(sim, "on");
-    expect(jobsIn(sim)["tailmox-backups"]).toMatchObject({ vmid: "100", "prune-backups": "keep-last=1" });
+    expect(jobsIn(sim)["tailmox-backups"]).toMatchObject({
+      vmid: "100",
+      "prune-backups": "keep-last=1",
+      compress: "gzip",
+      performance: "max-workers=1",
+    });
     pve1.write(JOBS, pve1.read(JOBS)?.replace("01:30", "04:15"));
     await sim.addGuest("200", {
       on: "pve2",
@@ -158,7 +163,7 @@ test("the archives of the owner's job at home are copied, and neither they nor t
     const pve1 = sim.node("pve1");
     pve1.write(JOBS, ownersJob("nas"));
     await setUpBackups(sim);
-    expect(said(sim)).toContain("compresses with zstd, so each archive is sent nearly in full");
+    expect(said(sim)).toContain("compresses with zstd, so most of each archive is sent every time");
     await passNight(sim);
     const saved = sim.write("100");
     await passNight(sim);
