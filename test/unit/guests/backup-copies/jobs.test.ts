@@ -58,6 +58,14 @@ test.each<[string, Pair]>([
     },
   ],
   [
+    "a container on ZFS whose other node has only LVM-thin",
+    {
+      storages: LOCAL + ZFS_AWAY.replace("pve2", "pve1") + thinOn("pve2"),
+      guests: { 100: "hostname: web\nonboot: 1\nrootfs: local-zfs:subvol-100-disk-0,size=100G\n" },
+      home: { "local-zfs": [140] },
+    },
+  ],
+  [
     "a container on a NAS at home",
     { storages: BOTH_THIN + NAS, guests: { 100: container("100", 8, "", "nas") } },
   ],
