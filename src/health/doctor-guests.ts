@@ -14,8 +14,10 @@ import { NODE_PROBES, parseNodeFacts } from "../model/placement/node-facts.ts";
 import { ADJUSTMENTS_STATE } from "../model/records/adjustments.ts";
 import { isOpen } from "../model/records/failovers.ts";
 import { planSnippets } from "../model/replicas/snippets.ts";
+import { knownBackups } from "../model/versions/known-backups.ts";
 import type { GuestSetup } from "../pve/guests/guest.ts";
 import { snippetsOf } from "../pve/guests/snippets.ts";
+import { backupFindings } from "./checks/backups.ts";
 import { guestFindings } from "./checks/guests.ts";
 import { disklessFindings } from "./diskless-guests.ts";
 import type { Finding } from "./finding.ts";
@@ -24,14 +26,14 @@ import { checkedAdvice, shadowedDiskFindings } from "./left-disks.ts";
 import { lostDiskFindings } from "./lost-disks.ts";
 import { readUnattachedDisks } from "./unattached-disks.ts";
 
-/** Asks the nodes once more, for at most `withinMs`, unless there are no replication jobs. */
+/** Asks the nodes once more, for at most `withinMs`, unless no guest is replicated or has its backups copied. */
 export async function readGuestFindings(
   cluster: Cluster,
   { facts, shells }: Inspection,
   configs: GuestConfigs,
   withinMs: number,
 ): Promise<Finding[]> {
-  if (configs.cluster.jobs.length === 0) return [];
+  if (configs.cluster.jobs.length + configs.cluster.backupCopies.length === 0) return [];
   const nodes = await Promise.all(
     facts.members.map(async ({ name }) => {
       const shell = shells.get(name);
@@ -53,6 +55,11 @@ export async function readGuestFindings(
   const late = nodes.flatMap(({ name, hardware }) => (shells.has(name) && !hardware ? name : []));
   return [
     ...(await Promise.all(findings)),
+    ...backupFindings(facts, {
+      ...configs,
+      nodes,
+      backups: knownBackups(configs.cluster, configs.guests, nodes),
+    }),
     // A guest that runs on another node has a finding of its own, whose advice comes first.
     ...disklessFindings(configs, nodes).filter(({ guest }) => !running.some(({ id }) => id === guest)),
     ...lostDiskFindings(facts, { ...configs, nodes }),

@@ -29,7 +29,7 @@ export { readMoves } from "./movable-disks.ts";
 export {
   type GuestFacts,
   type GuestFate,
-  ifLost,
+  ifSitesAreLost,
   type SitesReport,
   siteLines,
   sitesReport,

@@ -16,7 +16,7 @@ import { isAvailableOn, isShared, storageOf } from "../pve/guests/storage.ts";
 import { jobsOf } from "../pve/replication/jobs.ts";
 import type { Finding } from "./finding.ts";
 import { assessProtection } from "./guest-protection.ts";
-import { ifLost } from "./site-loss.ts";
+import { ifSitesAreLost } from "./site-loss.ts";
 
 /** It asks the nodes for their room only if the configuration shows that a move could help. */
 export async function readMoves(
@@ -39,9 +39,7 @@ export async function readMoves(
   const sites = await cluster.sites();
   const assessed =
     sites.all.length > 1
-      ? sites.all.flatMap(
-          (site) => ifLost(site, { sites, guests: { cluster: facts, guests, nodes } }).guests ?? [],
-        )
+      ? ifSitesAreLost(sites, { cluster: facts, guests, nodes })
       : assessProtection(facts, guests, nodes);
   return assessed.flatMap(({ guest, assessment: { plan } }) => {
     const move = candidates.includes(guest) && plan && moveOf(plan);

@@ -11,6 +11,7 @@ import { completeNetworkFacts } from "../model/network/facts.ts";
 import { formatGuard } from "../model/records/join-guard.ts";
 import { readLocalNode } from "../pve/node.ts";
 import { type NewerVersion, type Path, readTailnet, type TailnetStatus } from "../tailnet/cli/tailnet.ts";
+import { backupFindings } from "./checks/backups.ts";
 import { withControlServerTried } from "./checks/cut-off.ts";
 import { networkFindings } from "./checks/network.ts";
 import { findingOf, readStateFindings } from "./checks/state.ts";
@@ -21,7 +22,7 @@ import { askView } from "./monitor/peers.ts";
 import type { ClusterView } from "./monitor/view.ts";
 import { lateNodes } from "./report.ts";
 import type { SitesReport } from "./site-loss.ts";
-import { readGuestFacts, siteStatus, withBackups } from "./site-status.ts";
+import { readGuestFacts, siteStatus } from "./site-status.ts";
 import type { LocatedGuest, Situation } from "./situation/schema.ts";
 import { assessSituation } from "./situation/situation.ts";
 import { type TestFailoverStatus, testFailoverStatus } from "./test-failovers.ts";
@@ -146,9 +147,13 @@ async function inspectStatus(cluster: Cluster, offlineMs: number): Promise<Statu
     facts,
     diagnose(facts, [
       ...CHECKS,
-      () => [...local, ...network, ...(known ? lostDiskFindings(facts, known) : [])],
+      () => [
+        ...local,
+        ...network,
+        ...(known ? [...lostDiskFindings(facts, known), ...backupFindings(facts, known)] : []),
+      ],
     ]),
-    known && (await withBackups(inspection, known)),
+    known,
     clock.now(),
   );
   return {

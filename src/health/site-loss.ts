@@ -33,8 +33,13 @@ interface SiteLoss {
 }
 
 /** Supposes that a site fails now, in addition to whatever is absent already. */
-export function ifLost(site: Site, { sites, absent, guests }: SiteFacts): SiteLoss {
+function ifLost(site: Site, { sites, absent, guests }: SiteFacts): SiteLoss {
   return { quorum: quorumWithout(sites, site, absent), guests: guests && guestsWithout(site, sites, guests) };
+}
+
+/** Each guest's fate if its own site fails. A cluster with a single site has none. */
+export function ifSitesAreLost(sites: Sites, guests: GuestFacts): GuestProtection[] {
+  return sites.all.length > 1 ? sites.all.flatMap((site) => guestsWithout(site, sites, guests)) : [];
 }
 
 function guestsWithout(

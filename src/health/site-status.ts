@@ -2,7 +2,6 @@
 
 import { clock } from "../host/clock.ts";
 import { gather } from "../host/gather.ts";
-import type { Reader } from "../host/host.ts";
 import { parseClusterFacts } from "../model/guests/cluster-facts.ts";
 import { CONFIG_PROBES, parseGuestConfigs } from "../model/guests/guest-configs.ts";
 import type { Inspection } from "../model/inspection/inspect.ts";
@@ -10,20 +9,16 @@ import type { InspectedCluster } from "../model/inspection/inspected.ts";
 import { inspectedSites } from "../model/inspection/sites.ts";
 import { votesOf } from "../model/inspection/votes.ts";
 import { NODE_PROBES, parseNodeFacts } from "../model/placement/node-facts.ts";
-import { readBackups } from "../model/versions/backups.ts";
-import { assessProtection } from "./guest-protection.ts";
+import { knownBackups } from "../model/versions/known-backups.ts";
 import { type GuestFacts, type SitesReport, sitesReport } from "./site-loss.ts";
 import type { KnownGuests } from "./situation/guests.ts";
-import { missingNodes, namesOf } from "./situation/missing.ts";
+import { missingNodes } from "./situation/missing.ts";
 
 /** Whatever a node has not answered by then is reported as not known. */
 const GUESTS_MS = 3_000;
 
 /** lvs waits for LVM's lock, which a sync takes several times for each disk. */
 const LVM_MS = 10_000;
-
-/** Listing backups takes seconds, so it happens only for the guests of a failed node that have no replica. */
-const BACKUPS_MS = 10_000;
 
 export function siteStatus(facts: InspectedCluster, guests: GuestFacts | undefined): SitesReport {
   const sites = inspectedSites(facts);
@@ -55,34 +50,6 @@ export async function readGuestFacts({ facts, shells }: Inspection): Promise<Kno
     }),
   );
   const configs = parseGuestConfigs(all.find(({ here }) => here)?.answers);
-  return (
-    configs && {
-      ...configs,
-      nodes: all.map(({ name, answers }) => parseNodeFacts(name, answers ?? new Map())),
-    }
-  );
-}
-
-/** A storage that is not listed in time leaves its guests' backups unknown. */
-export async function withBackups({ facts, shells }: Inspection, known: KnownGuests): Promise<KnownGuests> {
-  const lost = new Set(namesOf(missingNodes(facts).unreachable));
-  const needingBackup = assessProtection(known.cluster, known.guests, known.nodes, { lost }).flatMap(
-    ({ guest, assessment }) => (assessment.source.kind === "none" ? guest : []),
-  );
-  if (needingBackup.length === 0) return known;
-  const endMs = clock.monotonic() + BACKUPS_MS;
-  const readers = facts.members.flatMap(({ name, pveHangs }): Reader[] => {
-    const shell = pveHangs ? undefined : shells.get(name);
-    const timeoutMs = () => Math.max(1, Math.round(endMs - clock.monotonic()));
-    return shell
-      ? [{ ...shell, run: (argv, options) => shell.run(argv, { ...options, timeoutMs: timeoutMs() }) }]
-      : [];
-  });
-  const backups = await readBackups(readers, known.cluster.storages, needingBackup, { onEveryStorage: true });
-  const isCutShort = clock.monotonic() >= endMs;
-  return {
-    ...known,
-    backups,
-    ...(isCutShort && { mayHaveBackup: new Set(needingBackup.map(({ id }) => id)) }),
-  };
+  const nodes = all.map(({ name, answers }) => parseNodeFacts(name, answers ?? new Map()));
+  return configs && { ...configs, nodes, backups: knownBackups(configs.cluster, configs.guests, nodes) };
 }

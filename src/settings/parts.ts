@@ -21,6 +21,7 @@ import { protectionPart } from "../model/parts/protection.ts";
 import { thinPart } from "../model/parts/thin.ts";
 import { COPIES_UNIT } from "../model/records/backup-copies.ts";
 import { NETWORK_UNIT } from "../model/records/network-status.ts";
+import { backupListingPart } from "./parts/backup-listing.ts";
 import { backupJobsPart } from "./parts/backups.ts";
 import { needsPart } from "./parts/boot-needs.ts";
 import { sitesPart } from "./parts/sites.ts";
@@ -79,6 +80,7 @@ export const PARTS: readonly Part[] = [
   { ...savedSpacePart, units: ["tailmox-restore-points.service"] },
   { ...testFailoverPart, units: ["tailmox-test-failover.service"] },
 
-  // The record of the space.
+  // The records of the backups and of the space.
+  backupListingPart,
   zfsSamplesPart,
 ];

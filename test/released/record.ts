@@ -22,6 +22,7 @@ const WRITERS = [
   "guests/restore/scheduled/points",
   "guests/restore/scheduled/waiting",
   "guests/scheduled-tests/simulated",
+  "health/backups-simulated",
   "links/tune/tune",
   "membership/lan/move",
   "membership/lan/start",

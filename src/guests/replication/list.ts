@@ -5,7 +5,7 @@ import {
   type GuestFacts,
   type GuestProtection,
   guestsProbe,
-  ifLost,
+  ifSitesAreLost,
   type ProtectionReport,
   protectionReport,
   replicasOf,
@@ -51,7 +51,7 @@ export interface GuestRow {
   /** Its unfinished initial syncs. */
   readonly firstCopies: readonly SyncProgress[];
   readonly replicas: readonly Replica[];
-  /** The last attempt that vzdump has logged on any node. */
+  /** Its last backup, and whether the last attempt has failed. */
   readonly backup: RecoveryPoint | null;
   /** What happens if its node fails. It is null for a template, and for a deleted guest that is still queued. */
   readonly protection: ProtectionReport | null;
@@ -139,7 +139,7 @@ async function readList(
   ]);
   const assessed = await withBackups({ cluster: facts, guests, nodes }, sites, hosts, cluster);
   const protections = protectionsOf(assessed);
-  const { copies } = replicasOf(logs);
+  const { copies } = replicasOf(logs, facts);
   const queued = [...logs].flatMap(([node, { answers, clockMs }]) =>
     initialSyncs(answers.get("firstCopies")?.stdout ?? "", clockMs).map((sync) => ({ node, sync })),
   );
@@ -226,9 +226,7 @@ async function withBackups(
   reached: Cluster,
 ): Promise<Required<GuestFacts>> {
   const { cluster, guests, nodes } = facts;
-  const ofSites = (sites.all.length > 1 ? sites.all : []).flatMap(
-    (site) => ifLost(site, { sites, guests: facts }).guests ?? [],
-  );
+  const ofSites = ifSitesAreLost(sites, facts);
   const needingBackup = [...assessProtection(cluster, guests, nodes), ...ofSites].flatMap(
     ({ guest, assessment }) => (assessment.source.kind === "none" ? guest : []),
   );

@@ -130,12 +130,12 @@ function lostOriginAdvice(
 }
 
 /** A primary site has no other node to replicate to, and its owner has accepted that this one is off. */
+export function isWaitingFor(facts: InspectedCluster, target: string): boolean {
+  return inspectedPrimary(facts) !== undefined && plannedOffline(facts).some(({ name }) => name === target);
+}
+
 function isWaiting(facts: InspectedCluster, { target, lastMs }: { target: string; lastMs: number }): boolean {
-  return (
-    lastMs > 0 &&
-    inspectedPrimary(facts) !== undefined &&
-    plannedOffline(facts).some(({ name }) => name === target)
-  );
+  return lastMs > 0 && isWaitingFor(facts, target);
 }
 
 function waitingReplications(facts: InspectedCluster): Finding[] {

@@ -111,7 +111,11 @@ export function guestFindings(
   });
 }
 
-function weightOf({ ha, home }: GuestSetup, blockers: readonly Obstacle[]): Pick<Finding, "level" | "why"> {
+export function weightOf(
+  { ha, home }: GuestSetup,
+  blockers: readonly Obstacle[],
+  protection = "It has a replication job",
+): Pick<Finding, "level" | "why"> {
   if (ha === "disabled")
     return { level: "advice", why: "It is switched off on purpose, and a failover leaves it off." };
   // Free memory changes all the time, and a failover can be told to overcommit it.
@@ -119,5 +123,5 @@ function weightOf({ ha, home }: GuestSetup, blockers: readonly Obstacle[]): Pick
     const why = `The guests of ${home} do not all fit. A failover starts this one only with --accept-risk memory.`;
     return { level: "advice", why };
   }
-  return { level: "danger", why: "It has a replication job, but a failover would not start it." };
+  return { level: "danger", why: `${protection}, but a failover would not start it.` };
 }

@@ -1,6 +1,7 @@
 /** What the dashboard says about each guest, besides what becomes of it if its node fails. */
 
 import type { InspectedCluster } from "../../model/inspection/inspected.ts";
+import { placeOf } from "../../model/versions/backups.ts";
 import type { GuestProtection } from "../guest-protection.ts";
 import { missingNodes, namesOf } from "../situation/missing.ts";
 import type { LocatedGuest, Situation } from "../situation/schema.ts";
@@ -29,18 +30,23 @@ export function guestRows(
     // The assessment can be 20 minutes old, while a guest's node reports each replication run within two.
     const points = [
       ...(reported.get(located.guest) ?? []).flatMap(({ kind, place, time, node: from }) =>
-        time !== null && from === located.node ? { kind, place, time } : [],
+        kind === "replica" && time !== null && from === located.node ? { kind, place, time } : [],
       ),
       ...(source?.kind === "replica"
         ? [{ kind: source.kind, place: node, time: source.syncedMs / 1000 }]
         : []),
       ...(source?.kind === "backup"
-        ? [{ kind: source.kind, place: source.backup.storage.id, time: source.backup.timeMs / 1000 }]
+        ? [
+            {
+              kind: source.kind,
+              place: placeOf(source.backup.storage, node),
+              time: source.backup.timeMs / 1000,
+            },
+          ]
         : []),
     ].filter(({ place }) => place !== located.node && !offline.includes(place));
-    // A failover takes a backup only if there is no replica. One that fails with the guest's node does not count.
-    const usable = points.filter(({ kind }) => kind === "replica" || source?.kind === "backup");
-    const [best = null] = usable.sort((a, b) => b.kind.localeCompare(a.kind) || b.time - a.time);
+    // A failover takes a backup only if there is no replica.
+    const [best = null] = points.sort((a, b) => b.kind.localeCompare(a.kind) || b.time - a.time);
     const isLost = situation.guests.some((one) => one.guest === located.guest && one.state === "unprotected");
     const test = tests.get(located.guest);
     return {

@@ -3,6 +3,9 @@ import type { Gathered, Probe } from "../../host/gather.ts";
 import { line } from "../../host/json.ts";
 import { READ_GUESTS } from "../../host/programs.ts";
 import { unix } from "../../host/unix-text.ts";
+import type { ClusterFacts } from "../../model/guests/cluster-facts.ts";
+import { lastBackupOf } from "../../model/versions/known-backups.ts";
+import { type Section, setting } from "../../pve/files/section-file.ts";
 import { joinStates, parseReplicationState } from "../../pve/replication/state.ts";
 import type { ClusterView } from "./view.ts";
 
@@ -51,9 +54,13 @@ function targetOf(kind: string, archive: string): string {
   return line.parse(kind === "vzdump" ? folder : kind);
 }
 
-/** Lists the replicas and the last backup of each guest, and the guests without a known backup. */
+/**
+ * Lists the replicas and the last backup of each guest, and the guests without a known backup. The log only says how the
+ * last attempt has ended, unless no listing can have that backup.
+ */
 export function replicasOf(
   answers: ReadonlyMap<string, Pick<Gathered, "answers">>,
+  cluster?: ClusterFacts,
 ): Pick<ClusterView, "copies" | "notSaved"> {
   const members = [...answers].map(([node, { answers: own }]) => ({
     node,
@@ -77,12 +84,34 @@ export function replicasOf(
   );
   const saved = guests.flatMap((guest): Row[] => {
     const backup = backups.get(guest.guest);
-    if (!backup) return [];
+    const last = cluster && lastBackupOf(cluster, guest.guest);
+    if (last)
+      return [
+        {
+          ...guest,
+          kind: "backup",
+          place: last.place,
+          time: last.timeMs / 1000,
+          ok: backup?.state !== "failed",
+        },
+      ];
+    if (!backup || (backup.state === "ok" && cluster && wouldBeListed(cluster, guest.node, backup)))
+      return [];
     const { place, state } = backup;
     const time = state === "ok" ? backup.time : null;
     return [{ ...guest, kind: "backup", place, time, ok: state !== "failed" }];
   });
-  return { copies: [...replicas, ...saved], notSaved: guests.filter(({ guest }) => !backups.has(guest)) };
+  const savedIds = new Set(saved.map(({ guest }) => guest));
+  return { copies: [...replicas, ...saved], notSaved: guests.filter(({ guest }) => !savedIds.has(guest)) };
 }
+
+/** A job may write into a directory that is no storage, and a node with an earlier release records no backups. */
+function wouldBeListed({ listings, storages }: ClusterFacts, node: string, { place }: Backup): boolean {
+  const isPlace = (one: Section) =>
+    [one.id, setting(one, "path")].includes(place) || (one.type === "pbs" && place === PBS);
+  return listings.some(({ id }) => id === node) && storages.some(isPlace);
+}
+
+const PBS = "Proxmox Backup Server";
 
 type Row = ClusterView["copies"][number];

@@ -117,7 +117,7 @@ export function startMonitor(options: MonitorOptions): Monitor {
       guests: located,
       findings: marked,
     } = assessSituation(facts, findings, guests.assessed, nowMs);
-    const view = viewOf(facts, marked, answers);
+    const view = viewOf(facts, marked, answers, guests.assessed?.cluster);
     const nowS = Math.floor(nowMs / 1000);
     for (const { level, text, time } of [...actions(answers, nowS), ...changes(facts, located, nowS)])
       note(level, text, time);

@@ -1,5 +1,6 @@
 import { rttFigures } from "../../host/ping.ts";
 import { workedRotationMs } from "../../links/index.ts";
+import type { ClusterFacts } from "../../model/guests/cluster-facts.ts";
 import type { InspectedCluster, InspectedNode, PingCount } from "../../model/inspection/inspected.ts";
 import { factsOf } from "../../model/inspection/node-facts.ts";
 import { inspectedSites } from "../../model/inspection/sites.ts";
@@ -110,6 +111,7 @@ export function viewOf(
   facts: InspectedCluster,
   findings: readonly Finding[],
   answers: Heard["answers"],
+  cluster?: ClusterFacts,
 ): Omit<ClusterView, "time" | "heartbeat" | "events" | "protection" | "verdict"> & {
   readonly verdict: Omit<ClusterView["verdict"], "since">;
 } {
@@ -158,7 +160,7 @@ export function viewOf(
     links,
     ring: { order: ring.map(({ name }) => name), writeSeconds },
     findings: findings.map((finding) => ({ ...reportOf(finding), members: [...finding.members] })),
-    ...replicasOf(answers),
+    ...replicasOf(answers, cluster),
     rehearsals: testsByNode(facts),
     firstCopies: facts.members.flatMap(({ name: node, initialSyncs = [] }) =>
       initialSyncs.map(({ guest, target, words, fix }) => ({ guest, node, target, words, ok: fix === null })),

@@ -11,14 +11,21 @@ import { missingNodes, namesOf } from "./missing.ts";
 
 /** These follow from an outage if they are about a missing node. */
 const ABOUT_A_NODE = [
-  ...["replication", "replication-late", "replication-disabled", "first-copy", "hold-waiting"],
+  ...[
+    "replication",
+    "replication-late",
+    "replication-disabled",
+    "first-copy",
+    "hold-waiting",
+    "backup-copy-late",
+  ],
   ...["guest-cannot-start", "guest-incomplete", "guest-unconfirmed", "guests-unchecked"],
   ...["link-down", "lossy", "relayed", "big-packets", "restless", "tunnel-blocked"],
   ...["route-unconfirmed", "route-stale", "settings-failing"],
 ];
 
 /** Nothing replicates or applies a setting without quorum. */
-const NEED_QUORUM = ["replication", "replication-late", "first-copy", "settings-pending"];
+const NEED_QUORUM = ["replication", "replication-late", "first-copy", "settings-pending", "backup-copy-late"];
 
 /** The commands that these advise refuse while a node is missing, or would measure the outage. */
 const NEED_ALL_NODES = [

@@ -15,10 +15,7 @@ import { assessProtection, type GuestProtection } from "../guest-protection.ts";
 import type { GuestFacts } from "../site-loss.ts";
 import type { AffectedGuest, LocatedGuest } from "./schema.ts";
 
-export interface KnownGuests extends GuestFacts, GuestConfigs {
-  /** The guests that may have a backup which `backups` does not list. */
-  readonly mayHaveBackup?: ReadonlySet<string>;
-}
+export type KnownGuests = GuestFacts & GuestConfigs;
 
 /** The records of real failovers, without those of restores and of data that a node has found by itself. */
 export function failoverRecords({ members }: InspectedCluster): FailoverRecord[] {
@@ -120,11 +117,8 @@ function prospectOf({ guest, assessment }: GuestProtection, known: KnownGuests, 
   const verdict = verdictOf(assessment);
   const nowhere = { target: null, recoveryPoint: null, data: "" };
   if (source.kind === "none") {
-    const doubts = known.mayHaveBackup?.has(guest.id)
-      ? ["it has no replica, but may have a backup"]
-      : unknowns;
-    if (doubts.length > 0)
-      return { ...nowhere, state: "unknown", text: "unknown", remark: doubts.join("; ") };
+    if (unknowns.length > 0)
+      return { ...nowhere, state: "unknown", text: "unknown", remark: unknowns.join("; ") };
     return { ...nowhere, state: "unprotected", text: "NOT PROTECTED", remark: "" };
   }
   const pointMs = dataTimeOf(source);

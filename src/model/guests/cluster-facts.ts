@@ -11,6 +11,8 @@ import { HA_MEMORY, parseHaMemory } from "../../pve/ha/memory.ts";
 import { HA_RESOURCES } from "../../pve/ha/resources.ts";
 import type { HaConfig } from "../../pve/ha/rules.ts";
 import { type Vnet, vnetsOf } from "../../pve/vnets.ts";
+import { BACKUP_COPIES_STATE, type BackupCopy } from "../records/backup-copies.ts";
+import { BACKUP_LISTINGS_STATE, type BackupListing } from "../records/backup-listings.ts";
 import { NETWORK_FILE, NETWORK_STATE, type NetworkTable } from "../records/network.ts";
 import { NEEDED_STATE, type RecordedNeed } from "../records/no-quorum.ts";
 import { SETTINGS_STATE } from "../records/settings.ts";
@@ -39,6 +41,9 @@ export interface ClusterFacts {
   readonly observers: readonly Observer[];
   /** The guests that a node needs to reach the others. */
   readonly needed: readonly RecordedNeed[];
+  /** What the nodes have found on their backup storages. */
+  readonly listings: readonly BackupListing[];
+  readonly backupCopies: readonly BackupCopy[];
 }
 
 /** By a name that can serve as that of a probe. Any of these files may be missing. */
@@ -64,6 +69,8 @@ export const CLUSTER_FILES = {
   cephConf: "/etc/pve/ceph.conf",
   storageServers: STORAGES_STATE.path,
   neededGuests: NEEDED_STATE.path,
+  backupListings: BACKUP_LISTINGS_STATE.path,
+  backupCopies: BACKUP_COPIES_STATE.path,
 } as const;
 
 /** `textOf` gets a path from CLUSTER_FILES. */
@@ -89,6 +96,8 @@ export function parseClusterFacts(textOf: (path: string) => string | undefined):
     cephConf: textOf(CLUSTER_FILES.cephConf) ?? "",
     observers: usableState(STORAGES_STATE, textOf(STORAGES_STATE.path))?.observers ?? [],
     needed: usableState(NEEDED_STATE, textOf(NEEDED_STATE.path))?.neededGuests ?? [],
+    listings: usableState(BACKUP_LISTINGS_STATE, textOf(BACKUP_LISTINGS_STATE.path))?.listings ?? [],
+    backupCopies: usableState(BACKUP_COPIES_STATE, textOf(BACKUP_COPIES_STATE.path))?.backupCopies ?? [],
     networkError: network ? undefined : stateError(NETWORK_STATE, textOf(NETWORK_FILE)),
   };
 }

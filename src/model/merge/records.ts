@@ -38,6 +38,7 @@ const INCIDENTAL = new Set([
   "testResults",
   "timings",
   "observers",
+  "listings",
   "replicas",
   "covered",
   "trouble",

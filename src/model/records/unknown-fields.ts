@@ -75,5 +75,6 @@ const IDENTITIES: Readonly<Record<string, readonly string[]>> = {
   samples: ["from", "to", "atMs"],
   pools: ["name"],
   saved: ["record"],
+  archives: ["volid"],
   troubles: ["subject", "task"],
 };

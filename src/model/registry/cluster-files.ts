@@ -1,6 +1,7 @@
 import { ADJUSTMENTS_STATE } from "../records/adjustments.ts";
 import { BACKUP_COPIES_STATE } from "../records/backup-copies.ts";
 import { BACKUP_JOBS_STATE } from "../records/backup-jobs.ts";
+import { BACKUP_LISTINGS_STATE } from "../records/backup-listings.ts";
 import { BANDWIDTH_STATE } from "../records/bandwidth.ts";
 import { CONFLICTS_STATE } from "../records/conflicts.ts";
 import { DECISIONS_STATE } from "../records/decisions.ts";
@@ -242,6 +243,14 @@ export const CLUSTER_WIDE_FILES: readonly Installed[] = [
     leave: "delete",
     undo: "delete",
     state: STORAGES_STATE,
+  },
+  {
+    names: ["/etc/pve/tailmox-backups.json"],
+    purpose: "The [newest backups](backups.md#what-the-reports-know) that each node has found",
+    createdBy: "`tailmox-config.service`",
+    leave: "delete",
+    undo: "delete",
+    state: BACKUP_LISTINGS_STATE,
   },
   {
     names: ["/etc/pve/tailmox-backup-jobs.json"],

@@ -20,6 +20,11 @@ import type { BackupVersion, Versions } from "./version.ts";
 type Guest = Pick<GuestSetup, "id" | "tool" | "name" | "settings">;
 type Listing = Awaited<ReturnType<typeof listBackups>> & { readonly node: string };
 
+/** Each node has another storage under the name of a local one, so its place is such as "local@pve1". */
+export function placeOf(storage: Section, node: string): string {
+  return isShared(storage) ? storage.id : `${storage.id}@${node}`;
+}
+
 /** Newest first, including those that have failed their verification. A file that several nodes see is one version. */
 function versionsIn(listings: readonly Listing[], guests: readonly Guest[]): BackupVersion[] {
   const all = listings.flatMap(({ node, listed }) => listed.map((archive) => ({ node, archive })));
@@ -33,7 +38,7 @@ function versionsIn(listings: readonly Listing[], guests: readonly Guest[]): Bac
     if (!archive?.vmid || !archive.tool) return [];
     const { vmid: guest, tool, timeMs, bytes, storage } = archive;
     const nodes = same.map(({ node }) => node);
-    const on = [isShared(storage) ? storage.id : `${storage.id}@${nodes[0]}`];
+    const on = [placeOf(storage, nodes[0] ?? "")];
     const name = `backup-${timeStamp(timeMs)}`;
     const backup = { ...archive, nodes };
     const isOfDeleted = tools.get(guest) !== tool;
@@ -65,6 +70,8 @@ export async function readBackupVersions(cluster: Cluster, { nodes, guests, conf
 export interface BackupOptions extends TargetOptions {
   /** For an outage that is only supposed, and that may take the storage of the newest backup along. */
   readonly onEveryStorage?: boolean;
+  /** The configurations that have been read from archives before, by volume ID. */
+  readonly configs?: ReadonlyMap<string, GuestConfig>;
   /** Such as `chooseWithoutPoints`, which may measure a pool. The default goes by what is free now. */
   readonly choose?: (
     node: string,
@@ -87,18 +94,26 @@ export async function readBackups(
   guests: readonly Guest[],
   options: BackupOptions = {},
 ): Promise<Map<string, NodeBackups>> {
-  const listings = await Promise.all(
-    nodes.map(async (host) => ({
-      host,
-      node: host.name,
-      ...(await listBackups(host, guests.length > 0 ? storages : [])),
-    })),
+  return chooseBackups(await listOnNodes(nodes, guests.length > 0 ? storages : []), guests, options);
+}
+
+export function listOnNodes(nodes: readonly Reader[], storages: readonly Section[]) {
+  return Promise.all(
+    nodes.map(async (host) => ({ host, node: host.name, ...(await listBackups(host, storages)) })),
   );
+}
+
+/** The second half of `readBackups`. */
+export async function chooseBackups(
+  listings: Awaited<ReturnType<typeof listOnNodes>>,
+  guests: readonly Guest[],
+  options: BackupOptions,
+): Promise<Map<string, NodeBackups>> {
   const byGuest = Map.groupBy(
     versionsIn(listings, guests).filter(({ isOfDeleted }) => !isOfDeleted),
     ({ guest }) => guest,
   );
-  const configs = new Map<BackupVersion["backup"], Promise<GuestConfig | string>>();
+  const configs = new Map<BackupVersion["backup"], GuestConfig | Promise<GuestConfig | string>>();
   const chosen = listings.map(async ({ host, node, unreadable }): Promise<[string, NodeBackups]> => {
     const newest = new Map<string, Backup>();
     const older = new Map<string, Backup[]>();
@@ -107,7 +122,8 @@ export async function readBackups(
     const firstUsable = async (guest: Guest, own: readonly BackupVersion[]): Promise<Backup[]> => {
       for (const { backup } of own.slice(0, MOST_TRIED)) {
         const { volid, storage, timeMs, bytes, isPbs, isCorrupt } = backup;
-        if (!isCorrupt && !configs.has(backup)) configs.set(backup, readConfig(host, volid));
+        if (!isCorrupt && !configs.has(backup))
+          configs.set(backup, options.configs?.get(volid) ?? readConfig(host, volid));
         const config = (await configs.get(backup)) ?? "failed its verification";
         if (typeof config !== "string" && isSameGuest(guest, config)) {
           spaces ??= readSpace(host);

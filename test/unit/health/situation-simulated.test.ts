@@ -166,9 +166,10 @@ test(
       addBackupStorage(sim, "nfs");
       await addThinGuest(sim, "110", "vm", "");
       backUp(sim, "110");
+      await sim.applySettings();
       await sim.wait(7_200_000);
       await sim.crash("pve1");
-      expect((await statusOn(sim, "pve2")).text).toMatch(/110 pve1 can start on pve\d a backup, 2 h old/);
+      expect((await statusOn(sim, "pve2")).text).toMatch(/110 pve1 can start on pve\d a backup, 2 h/);
       await follow(sim, "pve2");
       expect(sim.runningOn("110")).toHaveLength(1);
       await sim.boot("pve1");
@@ -178,25 +179,19 @@ test(
   60_000,
 );
 
-test("backups that cannot be listed in time are unknown, and do not hold status up", () =>
+test.each([
+  [true, "unprotected", "tailmox check pve1"],
+  [false, "unknown", "tailmox failover pve1"],
+])("status lists no backups itself (the nodes have recorded theirs: %p)", (isRecorded, state, command) =>
   simulate({}, async (sim) => {
     addBackupStorage(sim, "nfs");
     await addThinGuest(sim, "110", "vm", "");
+    if (isRecorded) await sim.applySettings();
     await sim.crash("pve1");
-    expect(await statusOn(sim, "pve2")).toMatchObject({
-      states: { 110: "unprotected" },
-      command: "tailmox check pve1",
-    });
-    sim.interceptors.push((line) =>
-      line.includes("/content") ? { exitCode: null, timedOut: true } : undefined,
-    );
-    const startMs = sim.clock.now();
-    expect(await statusOn(sim, "pve2")).toMatchObject({
-      states: { 110: "unknown" },
-      command: "tailmox failover pve1",
-    });
-    expect(sim.clock.now() - startMs).toBeLessThan(15_000);
-  }));
+    sim.interceptors.push((line) => void expect(line).not.toContain("/content"));
+    expect(await statusOn(sim, "pve2")).toMatchObject({ states: { 110: state }, command });
+  }),
+);
 
 test(
   "a guest that does not start at boot is named in the command, and is not advised again after a failover",

@@ -149,7 +149,7 @@ export function Copies({
   );
 }
 
-/** vzdump keeps only the log of the last attempt, so the time of an earlier success is unknown. */
+/** A backup has no time if vzdump has logged an attempt, but no archive has been found. */
 function untimed(kind: "replica" | "backup", ok: boolean): string {
   if (kind === "replica") return "never";
   return ok ? "not finished" : "unknown";

@@ -22,7 +22,13 @@ export function whyStorageIsLost(context: Context, storage: Section | undefined)
   return whyLost(context, `the storage ${storage.id}`, backing, howToLocate(storage));
 }
 
-/** The same for a directory that is marked as shared. Without a known mount, each node may have a copy of it. */
+/** A storage that the supposed outage takes along does not matter, whatever it holds. */
+export function isLostInOutage({ cluster, node, options }: Context, id: string): boolean {
+  const storage = cluster.storages.find((one) => one.id === id);
+  return !!storage && fateOf(cluster, backingOf(cluster, storage, node.name), options).kind === "lost";
+}
+
+/** `whyStorageIsLost` for a directory that is marked as shared. Without a known mount, each node may have a copy of it. */
 export function whyPathIsLost(context: Context, path: string): string | undefined {
   return whyLost(context, path, backingOfPath(context.cluster, path, false, context.node.name), "");
 }

@@ -40,6 +40,7 @@ import { whyNotPath } from "./devices.ts";
 import { checkThinReplica } from "./replicas.ts";
 import {
   checkRestoreTarget,
+  isLostInOutage,
   mayFailWithGuest,
   moveAdvice,
   survivingBackup,
@@ -111,8 +112,8 @@ function checkBackup(
     const unusable = backup
       ? `the backup ${backup.volid} lacks ${system.slot}`
       : (whyLost ?? found?.skipped.get(guest.id));
-    const unread = [...(found?.unreadable ?? [])].map(
-      ([id, why]) => `${node.name} cannot list the backups on ${id}: ${why}`,
+    const unread = [...(found?.unreadable ?? [])].flatMap(([id, why]) =>
+      isLostInOutage(context, id) ? [] : `${node.name} cannot list the backups on ${id}: ${why}`,
     );
     // What else is unknown does not matter without the system disk.
     context.unknowns.clear();

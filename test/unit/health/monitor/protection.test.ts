@@ -5,6 +5,8 @@ import { readReport, reportText } from "../../../../src/health/monitor/peers.ts"
 import { watchProtection } from "../../../../src/health/monitor/protection.ts";
 import { viewOf } from "../../../../src/health/monitor/sampler.ts";
 import { factsOf } from "../../../../src/model/inspection/node-facts.ts";
+import type { ListedArchive } from "../../../../src/model/records/backup-listings.ts";
+import { parseSettings } from "../../../../src/model/settings/settings.ts";
 
 const NOW = 1_800_000_000_000;
 const SYNCED = `__replicate_100-0_${NOW / 1000 - 600}__`;
@@ -21,15 +23,17 @@ const facts = {
 };
 
 /** Guests 100 and 101 are replicated to a node with 4 CPUs, and 102 is not. `times` are those of the nodes' facts. */
-function reports(cores: number, times: readonly number[], log = "") {
+function reports(cores: number, times: readonly number[], archives: readonly ListedArchive[] = []) {
+  const listings = [{ id: "pve2", occasion: "", archives, skipped: [], unreadable: [] }];
   const guest = (id: number) =>
     `/etc/pve/nodes/pve1/qemu-server/${id}.conf\n>cores: ${cores}\n>kvm: 0\n>scsi0: tank:vm-${id}-disk-0\n`;
   const texts = {
     guestConfigs:
       "/etc/pve/storage.cfg\n>zfspool: tank\n>\tpool tank\n>\n>nfs: nas\n>\tcontent backup\n" +
       "/etc/pve/replication.cfg\n>local: 100-0\n>\ttarget pve2\n>\n>local: 101-0\n>\ttarget pve2\n" +
+      `/etc/pve/tailmox-backups.json\n>${JSON.stringify({ listings })}\n` +
       [100, 101, 102].map(guest).join(""),
-    guests: `guest 102 \n${log}`,
+    guests: "guest 102 \n",
     nodeHardware: "cpus 4\narch x86_64\navailable 8000000\nmachines pc-i440fx-10.0\n",
     nodeRelease: "pve-manager\t9.2.11\n",
     nodeDatasets: "tank\t-\ntank/vm-100-disk-0\t-\ntank/vm-101-disk-0\t-\n",
@@ -94,13 +98,17 @@ test("each guest has an alert of its own", () => {
   ]);
 });
 
+const ON_NAS: ListedArchive = {
+  ...{ guest: "102", volid: "nas:backup/a.vma", timeMs: NOW - 7_200_000, bytes: 9 },
+  restore: { settings: { scsi0: "tank:vm-102-disk-0" }, storage: "tank" },
+};
+
 test.each([
-  ["ok vzdump|/mnt/pve/nas/dump/a.vma", "restores on pve2 from a backup (2 h old)"],
-  ["ok vzdump|/var/lib/vz/dump/a.vma", "NOT PROTECTED"],
-  ["running vzdump|/mnt/pve/nas/dump/a.vma", "unknown"],
-])("a guest whose backup log says %j gets the verdict %j", (log, text) => {
-  const all = reports(2, [1, 1], `backup 102 ${NOW / 1000 - 7_200} ${log}\n`);
-  expect(watchProtection()(facts, all, NOW).protection?.guests[2]?.text).toStartWith(text);
+  [ON_NAS, "restores on pve2 from a backup (2 h old)"],
+  [{ ...ON_NAS, restore: { settings: { name: "earlier guest" }, storage: "tank" } }, "NOT PROTECTED"],
+  [{ ...ON_NAS, volid: "removed:backup/a.vma" }, "NOT PROTECTED"],
+])("a guest for which the other node has recorded %j gets the verdict %j", (archive, text) => {
+  expect(watchProtection()(facts, reports(2, [1, 1], [archive]), NOW).protection?.guests[2]?.text).toBe(text);
 });
 
 test("the other monitors get no configurations, only replication snapshots, and nothing that they would reject", () => {
@@ -168,18 +176,27 @@ test("with the guest network, the dashboard and the metrics say which guests sta
 });
 
 test.each([
-  ["", "unprotected"],
-  [">pbs: second\n>\n", "unknown"],
-] as const)(
-  "a logged backup on a storage that the guest's node serves, beside %j, is %s",
-  (other, verdict) => {
-    const all = reports(2, [1, 1], `backup 102 ${NOW / 1000 - 7_200} ok vzdump|/mnt/pve/nas/dump/a.vma\n`);
-    const answers = all.get("pve1")?.answers;
-    const stdout = `${answers?.get("guestConfigs")?.stdout.replace(">nfs", `${other}>nfs`)}/etc/pve/tailmox-settings.json\n>{"settings":{"site.pve1":"home","served-by.nas":"pve1"}}\n`;
-    answers?.set("guestConfigs", { exitCode: 0, stdout });
-    expect(watchProtection()(facts, all, NOW).protection?.guests[2]?.verdict).toBe(verdict);
-  },
-);
+  ["pve1", "NOT PROTECTED"],
+  ["home", "restores on pve2 from a backup (2 h old); if its site fails: NOT PROTECTED"],
+  ["parents", "restores on pve2 from a backup (2 h old)"],
+])("a backup on a storage that is served by %s gives %j", (server, text) => {
+  const all = reports(2, [1, 1], [ON_NAS]);
+  const answers = all.get("pve1")?.answers;
+  const settings = { "site.pve1": "home", "site.pve2": "parents", "served-by.nas": server };
+  const stdout = `${answers?.get("guestConfigs")?.stdout}/etc/pve/tailmox-settings.json\n>${JSON.stringify({ settings })}\n`;
+  answers?.set("guestConfigs", { exitCode: 0, stdout });
+  const nodes = [1, 2].map(
+    (id) => `  node {\n    name: pve${id}\n    nodeid: ${id}\n    ring0_addr: 100.64.0.${id}\n  }\n`,
+  );
+  const conf = `totem {\n  cluster_name: family\n  config_version: 1\n}\nnodelist {\n${nodes.join("")}}\n`;
+  const members = facts.members.map((one) => ({
+    ...one,
+    conf,
+    masterConf: conf,
+    settings: parseSettings(JSON.stringify({ settings })),
+  }));
+  expect(watchProtection()({ ...facts, members }, all, NOW).protection?.guests[2]?.text).toBe(text);
+});
 
 test("a pool that its node has lost raises one finding that leads to the replicas", () => {
   const all = reports(2, [1, 1]);

@@ -1,0 +1,79 @@
+/** Keeps each node's record of its backups current, without waking the disks that hold them every few minutes. */
+
+import { clock } from "../../host/clock.ts";
+import type { Reader } from "../../host/host.ts";
+import { type ClusterFacts, readClusterFacts } from "../../model/guests/cluster-facts.ts";
+import type { Part } from "../../model/parts/part.ts";
+import { BACKUP_LISTINGS_STATE } from "../../model/records/backup-listings.ts";
+import { isTestVmid } from "../../model/records/scheduled-tests.ts";
+import { isSameSite } from "../../model/sites/sites.ts";
+import { chooseWithoutPoints } from "../../model/versions/backup-room.ts";
+import { readListing } from "../../model/versions/known-backups.ts";
+import { holdsBackups } from "../../pve/guests/backups.ts";
+import { readSetups } from "../../pve/guests/guest.ts";
+import { isAvailableOn, isShared, storageOf } from "../../pve/guests/storage.ts";
+import { jobsOf } from "../../pve/replication/jobs.ts";
+
+const DAY_MS = 86_400_000;
+
+const LOGS = "/var/log/vzdump";
+
+export const backupListingPart: Part = {
+  id: "backup-listing",
+  title: "the record of the backups",
+  async plan({ cluster, node }) {
+    const [facts, config] = await Promise.all([readClusterFacts(cluster.here), cluster.config()]);
+    const dependent = dependentGuests(facts, node);
+    const occasion = await readOccasion(cluster.here, facts, node, dependent);
+    if (facts.listings.some((one) => one.id === node && one.occasion === occasion)) return { steps: [] };
+    const title = `record the backups that ${node} can reach`;
+    const record = async () => {
+      const found = await readListing(cluster.here, facts, await readSetups(config, dependent), {
+        choose: (...args) => chooseWithoutPoints(cluster, ...args),
+      });
+      await cluster.state(BACKUP_LISTINGS_STATE).update({ what: title, undo: "nothing" }, (current) => {
+        const others = (current?.listings ?? []).filter(({ id }) => id !== node && config.members.has(id));
+        const listings = [...others, { id: node, occasion, ...found }];
+        return { listings: listings.sort((a, b) => a.id.localeCompare(b.id)) };
+      });
+    };
+    return { steps: [{ title, do: record }], isBookkeeping: true };
+  },
+};
+
+/** The guests of other nodes for which this node may be the only place to start, because no replica would be left. */
+function dependentGuests(facts: ClusterFacts, node: string): string[] {
+  const jobs = Map.groupBy(jobsOf(facts), ({ guest }) => guest);
+  return [...facts.homes].flatMap(([id, home]) => {
+    const isOffsite = (name: string) => isSameSite(facts.settings, home, name) === false;
+    const hasReplica = jobs.get(id)?.some(({ target }) => isOffsite(target) || !isOffsite(node));
+    return home === node || hasReplica || isTestVmid(id) ? [] : id;
+  });
+}
+
+/** It changes when a backup or a copy has ended that the node may see, and when it has to look for other guests. */
+async function readOccasion(here: Reader, facts: ClusterFacts, node: string, dependent: readonly string[]) {
+  const offered = facts.storages.filter((one) => holdsBackups(one) && isAvailableOn(one, node));
+  const shared = offered.filter(isShared);
+  const ofOthers = facts.listings
+    .flatMap(({ id, archives }) => (id === node ? [] : archives))
+    .flatMap(({ volid, restore }) => (!restore && storageOf(shared, volid) ? volid : []));
+  const copies = facts.backupCopies.flatMap(({ from, to, last }) =>
+    last && [from, to].includes(node) ? last.archive : [],
+  );
+  const logs = (await here.list(LOGS)).filter((name) => /^(?:qemu|lxc)-\d+\.log$/.test(name));
+  // Each of these lines has the time of its backup (docs/facts/proxmox.md#backups).
+  const grep = [
+    "grep",
+    "-E",
+    "-hs",
+    " INFO: Finished Backup of VM ",
+    ...logs.map((name) => `${LOGS}/${name}`),
+  ] as const;
+  const ended = logs.length > 0 ? (await here.run(grep, { timeoutMs: 30_000 })).stdout.split("\n") : [];
+  const matters = [...dependent, ...ofOthers, ...copies, ...ended];
+  // An archive can be deleted, and a pool can fill, without any sign.
+  const day = matters.length > 0 ? String(Math.floor(clock.now() / DAY_MS)) : "";
+  const all = [day, ...offered.map(({ id }) => id), ...matters];
+  return Bun.hash(all.sort().join("\n")).toString(16);
+}
