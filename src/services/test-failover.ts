@@ -2,6 +2,7 @@
 
 import { messageOf, UserError } from "../errors.ts";
 import type { Planned } from "../guests/failover/plan/place.ts";
+import { lackOfStorage, whyNotRestored } from "../guests/scheduled-tests/backups.ts";
 import { withComparison } from "../guests/scheduled-tests/compare.ts";
 import { deleteLeftovers } from "../guests/scheduled-tests/leftovers.ts";
 import { clusterObstacle, lackOfRoom, shortage } from "../guests/scheduled-tests/obstacles.ts";
@@ -104,6 +105,9 @@ async function testQueued(
     results,
   } = await sortOut(cluster, guest.home, [guest], [here]);
   if (!planned) return results[0];
+  const unrestored =
+    planned.restore && (await whyNotRestored(here, planned.restore, await firstVmidOf(cluster)));
+  if (unrestored) return skip(unrestored);
   await begin();
   // A slow guest gets the time that it has needed, for example in a test by hand with --boot-timeout.
   const result = await boot(cluster, planned, Math.max(BOOT_MS, 2 * (last?.startMs ?? 0)), disturbance);
@@ -130,6 +134,13 @@ async function watchFor(cluster: Cluster, { id, home }: GuestSetup): Promise<Dis
   return () => withDeadline(find(), 10_000, () => new Error("a node does not answer")).catch(messageOf);
 }
 
+/** The nodes test at the same time, so each has VMIDs of its own. */
+async function firstVmidOf(cluster: Cluster): Promise<number> {
+  return FIRST_SCHEDULED_VMID + 5 * [...(await cluster.config()).members.keys()].indexOf(cluster.here.name);
+}
+
+const MEASURE_MS = 30_000;
+
 async function boot(
   cluster: Cluster,
   planned: Planned,
@@ -137,20 +148,25 @@ async function boot(
   disturbance: Disturbance,
 ): Promise<TestResult | undefined> {
   const { here } = cluster;
-  const { guest } = planned;
+  const { guest, restore } = planned;
   let givenWay: string | undefined;
   let lack: string | undefined;
+  let measuredMs = clock.monotonic();
   const mustEnd = async () => {
     givenWay ??= await disturbance();
-    lack ??= await shortage(here, guest);
+    lack ??= await shortage(cluster, guest);
+    // Guests and syncs may take the room that the restore has counted on. Asking Proxmox for it takes seconds.
+    if (restore && clock.monotonic() - measuredMs >= MEASURE_MS) {
+      measuredMs = clock.monotonic();
+      lack ??= await lackOfStorage(here, restore, 0);
+    }
     return (givenWay ?? lack) !== undefined;
   };
   const options = {
     waitMs,
     mustEnd,
     skipHookscripts: (await readSettings(here)).peek(TEST_HOOKSCRIPTS) !== true,
-    // The nodes test at the same time, so each has VMIDs of its own.
-    firstVmid: FIRST_SCHEDULED_VMID + 5 * [...(await cluster.config()).members.keys()].indexOf(here.name),
+    firstVmid: await firstVmidOf(cluster),
   };
   const results: GuestResult[] = [];
   try {

@@ -12,6 +12,7 @@
 import { UserError } from "../../errors.ts";
 import { timeSpan } from "../../format.ts";
 import type { Host, Reader } from "../../host/host.ts";
+import { interrupted } from "../../host/interrupt.ts";
 import { commandFailed, runOrThrow } from "../../host/run.ts";
 import type { Cluster } from "../../model/cluster.ts";
 import { UNDO } from "../../model/records/failover-file.ts";
@@ -68,7 +69,8 @@ export async function putRecord(
 }
 
 /** Far above the VMIDs that people choose, and below those of the clones of replicas. */
-const SPARE_VMIDS = [999_998_000, 999_998_999] as const;
+const FIRST_SPARE_VMID = 999_998_000;
+const LAST_VMID = 999_999_999;
 
 /** The record for a new restore. It is not written yet. */
 export async function newRecord(
@@ -90,6 +92,14 @@ export function isRecordOf(
   return record.guest === guest.id && record.backup === backup.volid && isSamePlace && isSameKind;
 }
 
+/** What a scheduled test adds to a restore. */
+interface Unattended {
+  /** The spare guest gets the first free VMID from this one on. */
+  readonly firstVmid?: number;
+  /** The restore is cancelled as soon as it returns true. */
+  readonly mustEnd?: () => Promise<boolean>;
+}
+
 /**
  * Restores the backup under a spare VMID, or resumes that, and returns the record with the finished disks. It deletes what
  * it has restored if the restore fails, or if the guest's node returns during a failover. Throws E_RESTORE or E_NODE_ALIVE.
@@ -99,6 +109,7 @@ export async function restoreDisks(
   restore: Restore,
   isTest: boolean,
   onProgress: (message: string) => void,
+  { firstVmid = FIRST_SPARE_VMID, mustEnd }: Unattended = {},
 ): Promise<SpareRestore> {
   const { guest, node, backup } = restore;
   const host = await cluster.node(node);
@@ -114,9 +125,9 @@ export async function restoreDisks(
     await putRecord(cluster, record, renamed);
     return renamed;
   }
-  record ??= await begin(cluster, host, restore, isTest);
+  record ??= await begin(cluster, host, restore, isTest, firstVmid);
   const isBack = async () => !isTest && (await cluster.isOnline(guest.home));
-  const { state, tookMs } = await followUnit(host, record, onProgress, isBack);
+  const { state, tookMs } = await followUnit(host, record, onProgress, mustEnd ?? isBack);
   if (state === "done") {
     await syncNode(host);
     const finished = { ...record, disks: await nameDisks(cluster, host, restore, record) };
@@ -126,6 +137,7 @@ export async function restoreDisks(
   }
   const output = state === "absent" ? `${node} was restarted` : await readOutput(host, record, 4);
   await discardRestore(cluster, record);
+  if (state === "running" && mustEnd) throw interrupted("between");
   if (state === "running") {
     throw new UserError(
       "E_NODE_ALIVE",
@@ -152,14 +164,20 @@ async function canResume(host: Reader, record: RestoreRecord): Promise<boolean> 
   return state === "running" || state === "done";
 }
 
-async function begin(cluster: Cluster, host: Host, restore: Restore, isTest: boolean): Promise<SpareRestore> {
+async function begin(
+  cluster: Cluster,
+  host: Host,
+  restore: Restore,
+  isTest: boolean,
+  firstVmid: number,
+): Promise<SpareRestore> {
   const [{ homes }, records, rules] = await Promise.all([
     cluster.config(),
     readRestores(cluster),
     readVmidRules(cluster.here),
   ]);
   const isTaken = (id: number) => homes.has(`${id}`) || records.some(({ vmid }) => vmid === `${id}`);
-  const number = temporaryVmid(rules, isTaken, SPARE_VMIDS);
+  const number = temporaryVmid(rules, isTaken, [firstVmid, Math.min(firstVmid + 999, LAST_VMID)]);
   if (number === undefined)
     throw new UserError(
       "E_RESTORE",
@@ -167,10 +185,12 @@ async function begin(cluster: Cluster, host: Host, restore: Restore, isTest: boo
       NO_VMID_LEFT,
     );
   // Among the owner's VMIDs, only these tags keep tailmox's services away from the spare guest.
-  const tags = number < SPARE_VMIDS[0] ? ["--tags", `${NO_POINTS_TAG};${NO_REPLICA_TAG}`] : [];
+  const tags = number < FIRST_SPARE_VMID ? ["--tags", `${NO_POINTS_TAG};${NO_REPLICA_TAG}`] : [];
   const record = { ...(await newRecord(host, restore, String(number))), isTest };
   await removeUnit(host, record);
   await putRecord(cluster, record, record);
+  // After a power failure, only the record says whose the volumes are.
+  await syncNode(host);
   await startUnit(host, record, [
     ...spareRestoreCommand(record, restore.backup.config, isSet(restore.guest, "unprivileged")),
     ...tags,

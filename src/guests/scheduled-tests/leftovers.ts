@@ -11,7 +11,9 @@ import { stopInstance } from "../../pve/guests/instance.ts";
 import { isAvailableOn, thinPoolsOf, zfsPoolOf } from "../../pve/guests/storage.ts";
 import { listRunning } from "../../pve/membership.ts";
 import { jobsOf } from "../../pve/replication/jobs.ts";
+import { discardRestore } from "../from-backup/restore.ts";
 import { deleteClone } from "../test-failover/test-failover.ts";
+import { findTestRestores } from "./backups.ts";
 
 export async function findLeftovers(cluster: Cluster, node: string): Promise<GuestSetup[]> {
   const ids = [...(await readGuestNumbers(cluster.here)).keys()].filter(isScheduledVmid);
@@ -25,6 +27,11 @@ export function deleteLeftovers(cluster: Cluster): Promise<void> {
 
 async function deleteClones(cluster: Cluster): Promise<void> {
   const { here } = cluster;
+  for (const record of await findTestRestores(cluster, here.name)) {
+    // Proxmox may refuse the stop without quorum.
+    await stopInstance(here, record.vmid);
+    await discardRestore(cluster, record);
+  }
   for (const clone of await findLeftovers(cluster, here.name)) await deleteClone(cluster, here, clone);
   const { running, volumes } = await findOrphans(cluster);
   for (const id of running) await stopInstance(here, id);

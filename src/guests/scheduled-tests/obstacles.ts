@@ -19,6 +19,7 @@ import { shortageOf } from "../../model/space/decide.ts";
 import { describeSpace } from "../../model/storages/space.ts";
 import type { GuestSetup } from "../../pve/guests/guest.ts";
 import { listRunning, readMembers } from "../../pve/membership.ts";
+import { findJob } from "../../pve/replication/jobs.ts";
 
 /** Says why all tests have to wait. Whatever cannot be read is a reason too. */
 export function clusterObstacle(cluster: Cluster): Promise<string | undefined> {
@@ -52,14 +53,15 @@ export async function lackOfRoom(cluster: Cluster, guest: GuestSetup): Promise<s
   const promised = running.reduce((sum, one) => sum + (one.tool === "qm" ? one.memoryBytes : 0), 0);
   const spare = Math.max(0, Math.min(freeBytes, totalBytes - promised) - RESERVE_BYTES);
   const needed = memoryNeedOf(guest, await readMemoryUse(here)).bytes;
-  if (needed <= spare) return lackOfSpace(here, guest);
+  if (needed <= spare) return lackOfSpace(cluster, guest);
   return `it needs ${size(needed)} of memory, but ${here.name} can spare only ${size(spare)}`;
 }
 
 /** The same while the clone runs. */
-export async function shortage(here: Reader, guest: GuestSetup): Promise<string | undefined> {
+export async function shortage(cluster: Cluster, guest: GuestSetup): Promise<string | undefined> {
+  const { here } = cluster;
   const { freeBytes } = await readMemory(here);
-  return freeBytes < RESERVE_BYTES / 2 ? `${here.name} ran short of memory` : lackOfSpace(here, guest);
+  return freeBytes < RESERVE_BYTES / 2 ? `${here.name} ran short of memory` : lackOfSpace(cluster, guest);
 }
 
 /** A figure that cannot be read counts as 0. ZFS's cache shrinks to its minimum when guests need the memory. */
@@ -73,7 +75,10 @@ async function readMemory(here: Reader) {
   };
 }
 
-async function lackOfSpace(here: Reader, guest: GuestSetup): Promise<string | undefined> {
+/** The storage onto which a backup is restored is not known here. See backups.ts. */
+async function lackOfSpace(cluster: Cluster, guest: GuestSetup): Promise<string | undefined> {
+  const { here } = cluster;
+  if (!findJob(await cluster.config(), { guest: guest.id, target: here.name })) return undefined;
   const volumes = replicatedVolumes(guest);
   const spaces = await driver.space(here, volumes).catch(() => undefined);
   if (!spaces) return `the free space on ${here.name} could not be read`;

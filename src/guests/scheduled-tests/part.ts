@@ -12,6 +12,7 @@ import type { Part, PartStep } from "../../model/parts/part.ts";
 import { backgroundStep, type ScheduledUnit } from "../../model/parts/runner.ts";
 import { NO_TEST_TAG, TEST_UNIT, TESTS_STATE } from "../../model/records/scheduled-tests.ts";
 import { NO_SCHEDULE, TEST_FAILOVER, TEST_HOOKSCRIPTS } from "../../model/settings/keys.ts";
+import { findTestRestores } from "./backups.ts";
 import { findLeftovers, findOrphans } from "./leftovers.ts";
 import { clusterObstacle } from "./obstacles.ts";
 import { dutiesOf, editTests, isWanted } from "./round.ts";
@@ -43,7 +44,7 @@ export const testFailoverPart: Part = {
     const isDue = duties.isRoundDue || duties.own.length + duties.orphaned.length > 0;
     const mayTest = isDue && (await clusterObstacle(cluster)) === undefined;
     const hasLeftovers = async () =>
-      (await findLeftovers(cluster, node)).length > 0 ||
+      (await findLeftovers(cluster, node)).length + (await findTestRestores(cluster, node)).length > 0 ||
       (tests !== undefined && (await findOrphans(cluster)).volumes.length > 0);
     if (!mayTest && !(await hasLeftovers())) return { steps: [] };
     const title = mayTest
@@ -57,6 +58,7 @@ export const testFailoverPart: Part = {
     return [
       "At each scheduled time, a clone of each replicated guest that starts at boot is booted without a network, " +
         `and deleted again. To leave a guest out, give it the Proxmox tag ${NO_TEST_TAG}.`,
+      "A guest that has only a backup is restored for that, if the backup is at the testing site and there is room.",
       "A replica on LVM-thin is also compared with its source, which reads all of its data on both nodes.",
       settings.peek(TEST_HOOKSCRIPTS)
         ? "!! Proxmox runs each hookscript as root when its clone starts and stops. Whatever the script does can " +

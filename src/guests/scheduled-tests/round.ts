@@ -2,6 +2,7 @@
 
 import { clock } from "../../host/clock.ts";
 import type { Cluster } from "../../model/cluster.ts";
+import { readClusterFacts } from "../../model/guests/cluster-facts.ts";
 import {
   NO_TEST_TAG,
   type QueuedTest,
@@ -9,14 +10,17 @@ import {
   TESTS_STATE,
   type TestResult,
 } from "../../model/records/scheduled-tests.ts";
+import { siteWith } from "../../model/sites/sites.ts";
 import { hasTag } from "../../pve/guests/config.ts";
 import { type GuestSetup, isMeantToRun } from "../../pve/guests/guest.ts";
 import { onlineNames } from "../../pve/membership.ts";
 import type { PveNode } from "../../pve/nodes.ts";
+import { jobsOf } from "../../pve/replication/jobs.ts";
 import { nextRunMs } from "../../pve/replication/schedule.ts";
 import { guestsOn } from "../failover/plan/find.ts";
 import { MISSING_DATA, type Planned } from "../failover/plan/place.ts";
 import { planTests } from "../test-failover/test-failover.ts";
+import { isNearby } from "./backups.ts";
 
 const DAY_MS = 86_400_000;
 
@@ -110,42 +114,53 @@ export async function sortOut(
   guests: readonly GuestSetup[],
   hosts: readonly PveNode[],
 ) {
-  const { placed, left, testable } = await planTests(cluster, [node], hosts, guests, {
-    node,
-    acceptRisks: [MISSING_DATA],
-    yes: true,
-  });
-  const cloned = testable.filter(({ restore }) => !restore);
-  const reasonFor = ({ guest, restore }: Planned) =>
-    restore
-      ? `it would be restored from a backup, which only a test by hand does: tailmox failover ${node} ${guest.id} --test`
-      : "only disks on ZFS or LVM-thin can be cloned";
-  return {
-    testable: cloned,
-    results: [
-      ...left.map(({ guest, why }) => resultOf(guest.id, "skipped", `a failover would not start it: ${why}`)),
-      ...placed
-        .filter((one) => !cloned.includes(one))
-        .map((one) => resultOf(one.guest.id, "skipped", reasonFor(one))),
-    ],
-  };
+  const [config, sites, facts] = await Promise.all([
+    cluster.config(),
+    cluster.sites(),
+    readClusterFacts(cluster.here),
+  ]);
+  // The backup that matters is the one that outlives the site, even if a newer one is on the NAS beside the node.
+  const site = sites.all.length > 1 ? siteWith(sites, node) : undefined;
+  const bySite = Map.groupBy(guests, ({ id }) => (jobsOf(config, id).length === 0 ? site : undefined));
+  const testable: Planned[] = [];
+  const results: TestResult[] = [];
+  for (const [lost, own] of bySite) {
+    const options = { node: lost ? `site ${lost.name}` : node, acceptRisks: [MISSING_DATA], yes: true };
+    const plan = await planTests(cluster, lost?.nodes ?? [node], hosts, own, options);
+    for (const { guest, why } of plan.left)
+      results.push(resultOf(guest.id, "skipped", `a failover would not start it: ${why}`));
+    for (const one of plan.placed) {
+      const { guest, restore } = one;
+      const why = !plan.testable.includes(one)
+        ? "only disks on ZFS or LVM-thin can be cloned"
+        : restore &&
+          !isNearby(facts, restore) &&
+          `its backup is not known to be at the site of ${one.node}, so only a test by hand restores it: tailmox failover ${node} ${guest.id} --test`;
+      if (why) results.push(resultOf(guest.id, "skipped", why));
+      else testable.push(one);
+    }
+  }
+  // A restore may take hours, in which the clones of replicas would have to wait.
+  return { testable: testable.sort((a, b) => Number(!!a.restore) - Number(!!b.restore)), results };
 }
 
-/** Takes these guests off the queue. A skip does not end the failure of a guest that is still replicated. */
+/** Takes these guests off the queue. A skip does not end the failure of a guest that tailmox still protects. */
 export async function recordResults(
   cluster: Cluster,
   results: readonly TestResult[],
   prepare = (tests: ScheduledTests) => tests,
 ): Promise<void> {
-  const { jobs } = await cluster.config();
+  const { jobs, backupCopies } = await readClusterFacts(cluster.here);
   await editTests(cluster, "record the scheduled test failover", (current) => {
     if (!current) return undefined;
     const { nextTests, testQueue, testResults } = prepare(current);
     const byGuest = new Map(testResults.map((one) => [one.guest, one]));
     for (const result of results) {
       const hasFailed = byGuest.get(result.guest)?.outcome === "failed";
-      const isReplicated = jobs.some(({ id }) => id.startsWith(`${result.guest}-`));
-      if (result.outcome !== "skipped" || !hasFailed || !isReplicated) byGuest.set(result.guest, result);
+      const isProtected =
+        jobs.some(({ id }) => id.startsWith(`${result.guest}-`)) ||
+        backupCopies.some(({ guest }) => guest === result.guest);
+      if (result.outcome !== "skipped" || !hasFailed || !isProtected) byGuest.set(result.guest, result);
     }
     return {
       nextTests,

@@ -69,9 +69,9 @@ export const CLONES_ARE_ISOLATED =
 interface CloneOptions {
   readonly waitMs: number;
   readonly skipHookscripts?: boolean;
-  /** The clone of a replica gets the first free VMID from this one on. */
+  /** The clone gets the first free VMID from this one on. */
   readonly firstVmid?: number;
-  /** It is asked before the clone starts and while it boots. The test fails as soon as it returns true. */
+  /** It is asked during a restore, before the clone starts and while it boots. The test fails as soon as it returns true. */
   readonly mustEnd?: () => Promise<boolean>;
 }
 
@@ -312,11 +312,11 @@ async function bootRestored(
   cluster: Cluster,
   guest: GuestSetup,
   restore: Restore,
-  { skipHookscripts }: CloneOptions,
+  options: CloneOptions,
   boot: Boot,
   onProgress: (message: string) => void,
 ): Promise<void> {
-  const record = await restoreDisks(cluster, restore, true, onProgress);
+  const record = await restoreDisks(cluster, restore, true, onProgress, options);
   try {
     const host = await cluster.node(record.node);
     const clone = { ...guest, id: record.vmid };
@@ -324,7 +324,7 @@ async function bootRestored(
       Object.entries(record.disks ?? {}).map(([key, { from, size }]) => [key, { volid: from, size }]),
     );
     const volumes = new Map([...disks].map(([key, { volid }]) => [key, volid]));
-    const { text, untried } = cloneConfig(guest, clone.id, volumes, skipHookscripts);
+    const { text, untried } = cloneConfig(guest, clone.id, volumes, options.skipHookscripts);
     await editPveFile(host, configPath(clone, host.name), `isolate guest ${clone.id}`, () =>
       withRestoredDisks(text, disks),
     );
@@ -391,13 +391,13 @@ function deleteLeftover(cluster: Cluster, clone: GuestSetup): Step {
 const POST_STOP_MS = 10_000;
 
 async function stopClone(cluster: Cluster, host: Host, clone: GuestSetup): Promise<void> {
-  if (!(await stopSpare(cluster, host, clone))) return;
+  // Proxmox may refuse the stop, and without quorum the clone's memory may be needed for a real failover.
+  if (!(await stopSpare(cluster, host, clone).catch(() => stopInstance(host, clone.id)))) return;
   if (clone.tool === "qm" && clone.settings.has("hookscript")) await clock.sleep(POST_STOP_MS);
 }
 
 export async function deleteClone(cluster: Cluster, host: PveNode, clone: GuestSetup): Promise<void> {
-  // Proxmox may refuse the stop, and without quorum the clone's memory may be needed for a real failover.
-  await stopClone(cluster, host, clone).catch(() => stopInstance(host, clone.id));
+  await stopClone(cluster, host, clone);
   // A hookscript may have attached a disk that is not the clone's own, or replaced the tag.
   if (!isClone(clone)) {
     throw new UserError("E_GUEST_FAILED", "the clone was changed during the test, and was only stopped", {

@@ -177,7 +177,7 @@ export const NO_SCHEDULE = "off";
 export const TEST_FAILOVER: Setting<string> = {
   key: "test-failover",
   meaning:
-    'When the replicated guests get a test failover: a Proxmox calendar event such as "sun 03:00", or off.',
+    'When the guests with a replica or a backup get a test failover: a Proxmox calendar event such as "sun 03:00", or off.',
   byDefault: NO_SCHEDULE,
   spell: spellSchedule,
   explain: describeRuns,

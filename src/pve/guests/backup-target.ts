@@ -32,6 +32,7 @@ const spaceJson = z.object({
   active: z.coerce.number().default(0),
   shared: z.coerce.number().default(0),
   avail: z.coerce.number().default(0),
+  total: z.coerce.number().optional(),
 });
 export type Space = z.output<typeof spaceJson>;
 
