@@ -26,6 +26,11 @@ export function copyWholeDisks(
 ): Map<string, string> {
   const disksIn = (one: GuestConfig) =>
     allVolumesOf(one).filter(({ volid }) => ["thin", "directory"].includes(kindOf(source, volid) ?? ""));
+  // QEMU mirrors a disk on ZFS to any storage, but ZFS sends its own format only.
+  const converted = allVolumesOf(config).filter(
+    ({ volid }) =>
+      kindOf(source, volid) === "zfs" && kindOf(target, `${mapped(storageMap, storageOf(volid))}:`) !== "zfs",
+  );
   const snapshots = new Map([...config.sections].filter(([name]) => !/pending|:/i.test(name)));
   const blocker = disksIn({ ...config, settings: new Map(), sections: snapshots }).find(
     ({ volid }) => source.running.has(id) || !volid.endsWith(".qcow2"),
@@ -34,7 +39,7 @@ export function copyWholeDisks(
     throw new Exit(`can't migrate local disk '${blocker.volid}': non-migratable snapshot exists`, 255);
   const copies = new Map<string, string>();
   try {
-    for (const { volid, slot, role, isCdrom } of disksIn(config)) {
+    for (const { volid, slot, role, isCdrom } of [...disksIn(config), ...converted]) {
       if (copies.has(volid)) continue;
       const storage = mapped(storageMap, storageOf(volid));
       const same = volid.replace(/^[^:]+/, storage);
@@ -45,10 +50,16 @@ export function copyWholeDisks(
           `cannot migrate from storage type '${isOnThin(source, volid) ? "lvmthin" : "dir"}' to 'zfspool'`,
           255,
         );
+      if (!isMirrored && kindOf(source, volid) === "zfs")
+        throw new Exit(`cannot migrate from storage type 'zfspool' to that of '${storage}'`, 255);
+      if (!isMirrored && volid.endsWith(".qcow2") && isOnThin(target, same))
+        throw new Exit("unsupported format 'qcow2' for storage type lvmthin", 255);
       // The target allocates a new disk for QEMU's mirror, whereas an import keeps a name that is free.
       const isRenamed =
         isMirrored || kindOf(target, same) !== kindOf(source, volid) || findVolume(target, same);
-      const copy = isRenamed ? nextVolid(target, storage, id, false) : same;
+      const next = isRenamed ? nextVolid(target, storage, id, false) : same;
+      const copy = isCdrom && isRenamed ? next.replace(/disk-\d+/, "cloudinit") : next;
+      if (findVolume(target, copy)) throw new Exit(`volume '${copy}' already exists`, 255);
       const {
         data,
         size = DISK_BYTES,

@@ -4,10 +4,11 @@ import { assertNotStopped } from "../../host/interrupt.ts";
 import { waitFor } from "../../host/run.ts";
 import type { Cluster } from "../../model/cluster.ts";
 import { readClusterFacts } from "../../model/guests/cluster-facts.ts";
+import { formerStorages } from "../../model/guests/former-storages.ts";
 import { leftOutOn } from "../../model/guests/left-out.ts";
 import { readAdjustments } from "../../model/records/adjustments.ts";
 import { backingOf, servingGuests } from "../../model/storages/locate.ts";
-import { listVolumes, storageOf } from "../../pve/guests/storage.ts";
+import { listVolumes } from "../../pve/guests/storage.ts";
 import type { Returning } from "./find.ts";
 
 export interface Served extends Returning {
@@ -15,7 +16,7 @@ export interface Served extends Returning {
   readonly server: string;
 }
 
-/** Those of `guests` that have left a disk on a storage which one of the `moving` guests serves. */
+/** Those of `guests` that have left a disk on, or return to, a storage which one of the `moving` guests serves. */
 export async function findServed(
   { here }: Cluster,
   guests: readonly Returning[],
@@ -25,8 +26,9 @@ export async function findServed(
   const [facts, records] = await Promise.all([readClusterFacts(here), readAdjustments(here)]);
   return guests.flatMap((one) => {
     const volids = leftOutOn(records, one.guest, one.target)?.volumes ?? [];
-    const served = volids
-      .flatMap((volid) => storageOf(facts.storages, volid) ?? [])
+    const former = [...formerStorages(facts, records, one.guest, one.target).values()];
+    const served = facts.storages
+      .filter(({ id }) => former.includes(id) || volids.some((volid) => volid.startsWith(`${id}:`)))
       .flatMap((storage) =>
         servingGuests(backingOf(facts, storage)).map((server) => ({ ...one, storage: storage.id, server })),
       );

@@ -291,7 +291,12 @@ function reassignGuests(
       const placed = all.filter(({ guest }) => !failures.has(guest.id));
       await recordAdjustments(
         here,
-        placed.map(({ guest, changes }) => ({ guest, owner: owners.get(guest.id), adjustments: changes })),
+        placed.map(({ guest, changes, source }) => ({
+          guest,
+          owner: owners.get(guest.id),
+          adjustments: changes,
+          isRestored: source.kind === "backup",
+        })),
       );
       await recordRouters(
         cluster,

@@ -5,7 +5,7 @@ import { isCurrent, leftOutOn, withChangedSettings } from "../../model/guests/le
 import { type CardReach, formatCards } from "../../model/guests/reach.ts";
 import { bridgeOf, wiringOn } from "../../model/guests/wiring.ts";
 import { assessGuest, withGuest } from "../../model/placement/assess.ts";
-import type { Obstacle } from "../../model/placement/assessment.ts";
+import type { AssessOptions, Obstacle } from "../../model/placement/assessment.ts";
 import { type NodeFacts, readNodeFacts } from "../../model/placement/node-facts.ts";
 import { type AdjustmentRecord, isRecordOf } from "../../model/records/adjustments.ts";
 import type { NetworkTable } from "../../model/records/network.ts";
@@ -33,7 +33,7 @@ export interface Destination {
   check(
     guest: GuestSetup,
     failback: Failback | undefined,
-    options: { readonly staysOff: boolean; readonly overcommit: boolean },
+    options: Pick<AssessOptions, "copiedKeys"> & { readonly staysOff: boolean; readonly overcommit: boolean },
   ): Promise<{
     readonly remarks: string[];
     readonly cards: CardReach[];
@@ -110,7 +110,7 @@ export async function readDestination(
       const fix = lost[0]?.cause === "pool" ? lostAdvice(lost) : "tailmox doctor says where to continue from";
       throw refusal(guest, describeLost(lost), fix);
     },
-    async check(guest, failback, { staysOff, overcommit }) {
+    async check(guest, failback, { staysOff, overcommit, copiedKeys }) {
       const home = await homeOf(guest);
       const { copied } = await planSnippets(cluster, config, [{ guest, target: node.name }]);
       const files = new Map(facts.files);
@@ -128,6 +128,7 @@ export async function readDestination(
           purpose: "migration",
           home,
           staysOff,
+          copiedKeys,
           overcommit: overcommit || staysOff,
           bridgeMap: new Map([...ownBridges, ...bridgeMap]),
         },

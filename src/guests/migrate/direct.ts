@@ -10,6 +10,7 @@ import { needsRestart, restoreSettings, revertSettings } from "./failback.ts";
 import { planCopyBack } from "./full-copy.ts";
 import { changed, handOver, settleHandover, WRITTEN } from "./handover.ts";
 import { isLinkedClone } from "./live.ts";
+import { stageDisks } from "./move-disks.ts";
 import type { Migration } from "./plan.ts";
 import { outlastShutdown, shutDown } from "./shutdown.ts";
 
@@ -65,8 +66,8 @@ export async function migrateDirectly(
     outcome = await migrateAndStart(migration, () => migrateOffline(cluster, migration, startsFirst));
     if (startsFirst) await settleHandover(cluster, guest.id).catch((error: unknown) => failures.push(error));
   }
-  // The old node has the other history.
-  if (migration.failback?.switchData) return outcome;
+  // The old node has the other history, or cannot take the disks from their former storages.
+  if (migration.failback?.switchData || migration.fullCopy?.wayHome) return outcome;
   // Only a guest that is known to be off may go back, because otherwise it could run twice.
   if (outcome.state !== "off" || outcome.node === source.name) return outcome;
   const back = { ...migration, source: target, target: source, guest: { ...guest, home: target.name } };
@@ -153,6 +154,7 @@ export async function migrateOffline(
   startsFirst = false,
 ): Promise<void> {
   const { guest, source, target } = migration;
+  if (migration.fullCopy?.wayHome) await stageDisks(cluster, source, guest, migration.fullCopy.wayHome);
   await rewireToLeave(cluster, migration, false);
   if (migration.isHandover) await handOver(cluster, migration, startsFirst);
   else if (isLinkedClone(guest)) await migrateLinkedClone(cluster, migration);

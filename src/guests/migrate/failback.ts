@@ -6,9 +6,17 @@
  */
 
 import { UserError } from "../../errors.ts";
+import { listed } from "../../format.ts";
 import { plain } from "../../host/log.ts";
 import type { Cluster } from "../../model/cluster.ts";
 import { driver } from "../../model/disks/disks.ts";
+import {
+  type DiskMove,
+  formerStorages,
+  isOffItsStorages,
+  movesTo,
+  type Places,
+} from "../../model/guests/former-storages.ts";
 import {
   afterFailback,
   diskOf,
@@ -28,7 +36,7 @@ import {
 } from "../../model/records/adjustments.ts";
 import { editFailovers, readFailovers } from "../../model/records/failover-file.ts";
 import { isOfOutage } from "../../model/records/failovers.ts";
-import { volumeRole } from "../../pve/guests/config.ts";
+import { volumeRole, volumesOf } from "../../pve/guests/config.ts";
 import { findSetup, type GuestSetup, readSetup } from "../../pve/guests/guest.ts";
 import {
   datasetIn,
@@ -43,12 +51,17 @@ import { putBackUid } from "../../pve/guests/taken-uids.ts";
 import type { ClusterConfig, PveNode } from "../../pve/nodes.ts";
 import { isThin } from "../../storage/volume-names.ts";
 import { protectLeftDisks } from "../left-disks.ts";
+import { isMovedWhileOff, moveToPlaces } from "./move-disks.ts";
 
 export interface Failback {
   /** The changes that restore the guest's settings. */
   readonly changes: readonly SettingChange[];
   /** One sentence for each setting that is not restored. */
   readonly warnings: readonly string[];
+  /** The storages to which the disks of a restored guest return, unless all of them are there. */
+  readonly places?: Places | undefined;
+  /** One of its disks gets there only by a move on the target, for which the guest has to be off. */
+  readonly movesWhileOff?: boolean;
   /** Exchanges the disks of the stopped guest on the target, before its settings are restored. */
   readonly switchData?: (() => Promise<void>) | undefined;
 }
@@ -94,7 +107,18 @@ export async function findFailback(
       return `!! ${one.key} of ${guest.title} is not restored, because the guest's configuration has changed since the failover. It was "${plain(one.value ?? "not set")}".${stays}`;
     }),
   ];
-  return { changes: left.changes.filter((one) => !blocked.includes(one)), warnings: [...new Set(warnings)] };
+  const found = {
+    changes: left.changes.filter((one) => !blocked.includes(one)),
+    warnings: [...new Set(warnings)],
+  };
+  const places = formerStorages(config, records, guest, target.name);
+  const moves = movesTo(places, guest.id, volumesOf(guest));
+  return moves.length > 0 ? withMoves({ ...found, places }, guest, moves) : found;
+}
+
+/** `moves` are those that are left once the guest is on the target. */
+export function withMoves(failback: Failback, guest: GuestSetup, moves: readonly DiskMove[]): Failback {
+  return { ...failback, movesWhileOff: moves.some((one) => isMovedWhileOff(guest, one)) };
 }
 
 /**
@@ -121,14 +145,18 @@ async function findLentDisks(
 
 /** A running guest would not notice a restored setting, unless that is only an unused disk or part of a snapshot. */
 export function needsRestart(failback: Failback | undefined): boolean {
-  if (failback?.switchData) return true;
+  if (failback?.switchData || failback?.movesWhileOff) return true;
   return failback?.changes.some((one) => isCurrent(one) && volumeRole(one.key) !== "unused") === true;
 }
 
 /** Such as "restore its original scsi1 and usb0", or undefined if there is nothing to restore. */
 export function formatFailback(failback: Failback | undefined): string | undefined {
   const parts = [...(failback?.switchData ? [{ key: "data" }] : []), ...(failback?.changes ?? [])];
-  return parts.length > 0 ? `restore its original ${formatKeys(parts)}` : undefined;
+  const phrases = [
+    ...(failback?.places ? [`put its disks back on ${listed(new Set(failback.places.values()))}`] : []),
+    ...(parts.length > 0 ? [`restore its original ${formatKeys(parts)}`] : []),
+  ];
+  return phrases.join(" and ") || undefined;
 }
 
 /**
@@ -140,6 +168,12 @@ export async function restoreSettings(
   { guest: { id }, target, failback }: Arrival,
 ): Promise<SettingChange[]> {
   await failback?.switchData?.();
+  if (failback?.places)
+    await moveToPlaces(
+      target,
+      await readSetup(viewFrom(target, await cluster.config(), id), id),
+      failback.places,
+    );
   if (!failback?.changes.length) return [];
   const config = await cluster.config();
   const guest = await readSetup(viewFrom(target, config, id), id);
@@ -186,7 +220,8 @@ async function restoreUid({ here }: Cluster, guest: GuestSetup, target: PveNode)
 /** The part of `endFailback` that needs only /etc/pve. */
 export async function endRecords(cluster: Cluster, guest: GuestSetup): Promise<void> {
   await markFailedBack(cluster, guest);
-  await endAdjustments(cluster, guest);
+  const config = await cluster.config();
+  await endAdjustments(cluster, guest, (records) => isOffItsStorages(config, records, guest, guest.home));
 }
 
 /**
@@ -196,7 +231,7 @@ export async function endRecords(cluster: Cluster, guest: GuestSetup): Promise<v
 export async function forgetOrigin(cluster: Cluster, guest: GuestSetup): Promise<void> {
   const left = leftOutOn(await readAdjustments(cluster.here), guest, guest.home);
   if (left?.changes.length || !(await markFailedBack(cluster, guest))) return;
-  await endAdjustments(cluster, guest);
+  await endAdjustments(cluster, guest, () => false);
 }
 
 /** Returns whether the guest is on the node from which it first failed over. */
@@ -212,9 +247,13 @@ async function markFailedBack(cluster: Cluster, guest: GuestSetup): Promise<bool
   return true;
 }
 
-function endAdjustments({ here }: Cluster, guest: GuestSetup): Promise<void> {
+function endAdjustments(
+  { here }: Cluster,
+  guest: GuestSetup,
+  mustMove: (records: readonly AdjustmentRecord[]) => boolean,
+): Promise<void> {
   return editAdjustments(here, `end the adjustments of guest ${guest.id}`, (records) =>
-    afterFailback(records, guest),
+    afterFailback(records, guest, mustMove(records)),
   );
 }
 
@@ -240,10 +279,10 @@ export async function hasVolume({ storages }: ClusterConfig, node: PveNode, voli
   const dataset = datasetOf(storage, volid);
   // The driver knows a thin pool by only one of its storages.
   if (dataset !== undefined && !isThin(dataset)) return (await driver.read(node, [dataset])).has(dataset);
-  const listed = await listVolumes(node, node.name, storage.id);
-  if (typeof listed !== "string") return listed.has(volid);
+  const volids = await listVolumes(node, node.name, storage.id);
+  if (typeof volids !== "string") return volids.has(volid);
   throw new UserError("E_MOVE", `the storage "${storage.id}" on ${node.name} cannot be read`, {
-    likely: listed,
+    likely: volids,
     fix: `if a guest serves that storage, run the same command again once that guest is back. Otherwise, on ${node.name}: pvesm status`,
   });
 }

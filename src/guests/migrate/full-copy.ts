@@ -6,10 +6,11 @@
 import { longTime, size } from "../../format.ts";
 import type { Cluster } from "../../model/cluster.ts";
 import { bytesOf } from "../../model/disks/replicas.ts";
+import type { DiskMove, Places } from "../../model/guests/former-storages.ts";
 import { moveAdvice } from "../../model/protection-plan/move-advice.ts";
 import { sendingMs } from "../../model/records/initial-syncs.ts";
 import { isOn, type Section } from "../../pve/files/section-file.ts";
-import { readSpace } from "../../pve/guests/backup-target.ts";
+import { readSpace, type Space } from "../../pve/guests/backup-target.ts";
 import { allVolumesOf, type GuestVolume, isCloudInit, isImage, sizeOf } from "../../pve/guests/config.ts";
 import { type GuestSetup, readSetup } from "../../pve/guests/guest.ts";
 import { type CopyOptions, migrateCommand } from "../../pve/guests/guests.ts";
@@ -51,14 +52,37 @@ export interface FullCopy extends Required<CopyOptions> {
   readonly needs: readonly CopyNeed[];
   /** The way on for an owner who knows better than the disks' sizes. */
   readonly byHand: string;
+  readonly wayHome?: WayHome;
 }
 
-interface CopyNeed {
+/** What a restored guest needs besides the migration, to get to its former storages. way-home.ts plans it. */
+export interface WayHome {
+  /** The volumes that are moved into the transit storage before the migration. */
+  readonly staged: readonly GuestVolume[];
+  /** The nodes that need the transit storage. */
+  readonly transitNodes: readonly string[];
+  /** The storage to which the migration copies each volume, by its key. */
+  readonly landings: Places;
+  /** The moves after the migration. */
+  readonly moves: readonly DiskMove[];
+}
+
+export interface CopyNeed {
   readonly storage: string;
   /** A name in its pool, if it is on ZFS or LVM-thin. */
   readonly dataset: string | undefined;
   readonly bytes: number;
   readonly freeBytes: number;
+  /** The room is free again once the guest has arrived. */
+  readonly isPassing?: boolean;
+}
+
+export interface CopyFacts extends Pick<FullCopy, "reason" | "volumes" | "whyNotLive" | "limitMbit"> {
+  /** The rate that is expected. */
+  readonly mbit: number;
+  readonly spaces: readonly Space[];
+  /** The free bytes of the target's active storages. */
+  readonly free: ReadonlyMap<string, number>;
 }
 
 /** Whether it is one of the volumes that a migration has to bring along. */
@@ -73,17 +97,53 @@ export async function planFullCopy(
   reason: FullCopy["reason"],
   synced: readonly string[],
 ): Promise<FullCopy | undefined> {
+  const facts = await readCopyFacts(route, reason, synced);
+  if (!facts) return undefined;
+  const { volumes, whyNotLive } = facts;
+  const free = new Map(facts.free);
+  // Proxmox leaves a storage that is not mapped as it is.
+  const storages = new Map<string, string>();
+  const needs: CopyNeed[] = [];
+  for (const [id, group] of Map.groupBy(volumes, ({ storageId = "" }) => storageId)) {
+    const chosen = chooseStorage(route, group, free, whyNotLive === undefined);
+    if (!chosen)
+      throw refusal(
+        route.guest,
+        noStorage(route, group, whyNotLive),
+        viaDirectory(route, group) + orReplicate(reason),
+      );
+    if (chosen !== id) storages.set(id, chosen);
+    needs.push({
+      storage: chosen,
+      dataset: datasetIn(route.config.storages, `${chosen}:copy`),
+      bytes: bytesIn(group),
+      freeBytes: facts.free.get(chosen) ?? 0,
+    });
+    free.set(chosen, (free.get(chosen) ?? 0) - bytesIn(group));
+  }
+  return fullCopyOf(route, facts, storages, needs);
+}
+
+function orReplicate({ fix }: FullCopy["reason"]): string {
+  return fix ? `. Or make it replicable: ${fix}` : "";
+}
+
+/** Returns undefined if there is nothing to copy. Throws as `planFullCopy` does. */
+export async function readCopyFacts(
+  route: Route,
+  reason: FullCopy["reason"],
+  synced: readonly string[],
+): Promise<CopyFacts | undefined> {
   const { config, guest, source, target } = route;
   const local = allVolumesOf(guest)
     .filter((one, index, all) => all.findIndex(({ volid }) => volid === one.volid) === index)
     .filter((one) => isLocal(config.storages, one));
   const volumes = local.filter(({ volid }) => !synced.includes(datasetIn(config.storages, volid) ?? ""));
   if (volumes.length === 0) return undefined;
-  const orReplicate = reason.fix ? `. Or make it replicable: ${reason.fix}` : "";
   const obstacles = local.flatMap((volume) => whyImmovable(route, volume) ?? []);
   refuseAll(
     guest,
-    obstacles.map(({ why, fix }) => refusal(guest, why, fix + orReplicate)),
+    obstacles.map(({ why, fix }) => refusal(guest, why, fix + orReplicate(reason))),
   );
   const request = { target: target.name, limitMbit: route.limitMbit };
   const { own, mbit } = await withSafeRate(source, request, `copying ${guest.title}`);
@@ -98,28 +158,16 @@ export async function planFullCopy(
       `on ${target.name}: pvesm status`,
     );
   const free = new Map(spaces.flatMap(({ storage, active, avail }) => (active ? [[storage, avail]] : [])));
+  return { reason, volumes, whyNotLive, limitMbit: own.limitMbit, mbit, spaces, free };
+}
 
-  // Proxmox leaves a storage that is not mapped as it is.
-  const storages = new Map<string, string>();
-  const needs: CopyNeed[] = [];
-  for (const [id, group] of Map.groupBy(volumes, ({ storageId = "" }) => storageId)) {
-    const chosen = chooseStorage(route, group, free, whyNotLive === undefined);
-    if (!chosen)
-      throw refusal(guest, noStorage(route, group, whyNotLive), viaDirectory(route, group) + orReplicate);
-    if (chosen !== id) storages.set(id, chosen);
-    needs.push({
-      storage: chosen,
-      dataset: datasetIn(config.storages, `${chosen}:copy`),
-      bytes: bytesIn(group),
-      freeBytes: spaces.find(({ storage }) => storage === chosen)?.avail ?? 0,
-    });
-    free.set(chosen, (free.get(chosen) ?? 0) - bytesIn(group));
-  }
-  const options = {
-    storages,
-    limitMbit: own.limitMbit,
-    expectedMs: Math.round(sendingMs(bytesIn(volumes), mbit)),
-  };
+export function fullCopyOf(
+  { guest, source, target }: Route,
+  { reason, volumes, whyNotLive, limitMbit, mbit }: CopyFacts,
+  storages: ReadonlyMap<string, string>,
+  needs: readonly CopyNeed[],
+): FullCopy {
+  const options = { storages, limitMbit, expectedMs: Math.round(sendingMs(bytesIn(volumes), mbit)) };
   const command = migrateCommand(guest, target.name, whyNotLive === undefined, options).join(" ");
   const byHand = `if you know that its data fits, run on ${source.name}${whyNotLive ? ", with the guest stopped" : ""}: ${command}`;
   return { ...options, reason, volumes, whyNotLive, needs, byHand };
@@ -132,7 +180,7 @@ export function lacksFullSize(
   before: readonly FullCopy[] = [],
   isChecked = (_: CopyNeed) => true,
 ): string | undefined {
-  const all = [...before, copy].flatMap(({ needs }) => needs);
+  const all = [...before.flatMap(({ needs }) => needs.filter(({ isPassing }) => !isPassing)), ...copy.needs];
   for (const { storage, freeBytes } of copy.needs.filter(isChecked)) {
     const missing = bytesOf(all.filter((one) => one.storage === storage)) - freeBytes;
     if (missing > 0)
@@ -175,7 +223,7 @@ export async function planCopyBack(
   }
 }
 
-function bytesIn(volumes: readonly GuestVolume[]): number {
+export function bytesIn(volumes: readonly GuestVolume[]): number {
   return volumes.reduce((sum, volume) => sum + sizeOf(volume), 0);
 }
 
@@ -219,25 +267,28 @@ function importersOf({ config, guest }: Route, { volid }: GuestVolume): readonly
   return typesWith(/\.(?:qcow2|vmdk|subvol)$/.test(volid) ? "importsImages" : "importsRaw");
 }
 
-/** Prefers the volumes' own storage, and then one of the same kind that has room. */
-function chooseStorage(
+/** Prefers one of `former`, which may be shared, then the volumes' own storage, and then one of the same kind that has room. */
+export function chooseStorage(
   route: Route,
   volumes: readonly GuestVolume[],
   free: ReadonlyMap<string, number>,
   isLive: boolean,
+  former: readonly string[] = [],
 ): string | undefined {
   const { config, guest, target } = route;
   const { volid = "" } = volumes[0] ?? {};
   const own = storageOf(config.storages, volid);
   const takes = ({ type = "" }: Section) =>
     volumes.every((one) =>
-      (isLive && isMirrored(one) ? typesWith("local") : importersOf(route, one)).includes(type),
+      isLive && isMirrored(one)
+        ? hasTrait({ type }, "local") || hasTrait({ type }, "files")
+        : importersOf(route, one).includes(type),
     );
   const usable = config.storages.filter(
     (one) =>
       free.has(one.id) &&
       isAvailableOn(one, target.name) &&
-      !isShared(one) &&
+      (!isShared(one) || former.includes(one.id)) &&
       volumes.every((volume) => allowsContent(one, volumeContent(guest, volume))) &&
       takes(one),
   );
@@ -247,6 +298,7 @@ function chooseStorage(
     .sort((a, b) => rank(a) - rank(b));
   const origin = usable.find(({ id }) => id === route.origins?.get(own?.id ?? ""));
   const preferred = [
+    ...former.map((id) => usable.find((one) => one.id === id)),
     origin,
     replicaStorage(config.storages, guest, volid, target.name),
     own,
@@ -294,13 +346,13 @@ export function formatFullCopy({ volumes, expectedMs }: FullCopy): string {
 
 export function fullCopyNotes(
   { guest, source, target }: Route,
-  { volumes, storages, reason }: FullCopy,
+  { volumes, storages, reason, wayHome }: FullCopy,
 ): string[] {
   const slots = volumes.map(({ slot }) => slot).join(", ");
   return [
     `!! The migration of ${guest.title} copies ${slots} in full, starts again after an interruption, and leaves no copy on ${source.name}. ` +
       `The reason is that ${reason.message}.${reason.fix ? ` To change that: ${reason.fix}` : ""}`,
-    ...[...storages].map(
+    ...[...(wayHome ? [] : storages)].map(
       ([from, to]) => `The volumes of ${guest.title} on ${from} go to ${to} on ${target.name}.`,
     ),
   ];

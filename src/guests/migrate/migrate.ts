@@ -46,6 +46,7 @@ import { endFailback, forgetOrigin, formatFailback, needsRestart, restoreSetting
 import { settleHandover } from "./handover.ts";
 import type { Migration, MigrationRequest } from "./plan.ts";
 import { migrateThroughHa } from "./through-ha.ts";
+import { tidyTransit } from "./transit.ts";
 
 /** A longer initial sync is only started, so that no guest restarts at an unexpected time days later. */
 const LONGEST_WAIT_MS = 15 * 60_000;
@@ -148,8 +149,9 @@ function migrationStep(cluster: Cluster, migration: Migration, request: Migratio
     usually: "usually 1 min",
     do: (_, onProgress) =>
       migrateGuest(cluster, migration, request, onProgress).catch(async (error: unknown) => {
-        // The first error says what matters. If this fails too, the network service does it later.
+        // The first error says what matters. If these fail too, the network service and the next run do them later.
         await settleAnywhere(cluster, migration).catch(() => undefined);
+        await tidyTransit(cluster, guest).catch(() => undefined);
         throw error;
       }),
   };
@@ -181,7 +183,7 @@ async function migrateGuest(
   if (!isOnTarget) {
     await driver.keepBases(target, await readFailovers(cluster.here, guest.id));
     await unlessFull(cluster, migration, () => makeRoomFor(cluster, migration));
-    await removeOldCloudInit(cluster, guest, target);
+    await removeOldCloudInit(cluster, guest, target, migration.fullCopy?.wayHome?.landings);
     await forgetOrigin(cluster, guest);
   }
   if (way === "off") {
@@ -226,6 +228,7 @@ async function migrateGuest(
 async function arrive(cluster: Cluster, migration: Migration, mustRestore: boolean): Promise<void> {
   await settleOn(cluster, migration, migration.target);
   if (mustRestore) await restoreSettings(cluster, migration);
+  await tidyTransit(cluster, migration.guest);
   await forgetReturned(cluster, migration);
   await endFailback(cluster, migration);
 }
@@ -302,7 +305,7 @@ function notMigrated(
       return error(`${title} is running on ${node}, but its failover has not been undone completely`, retry);
     if (isUnrestored)
       return error(
-        `${title} is running on ${node}, but without its original settings`,
+        `${title} is running on ${node}, but without its original ${failback?.places ? "storage or " : ""}settings`,
         `${retry}. To give those settings up: tailmox failover --keep-settings ${id}`,
       );
     return node === target.name

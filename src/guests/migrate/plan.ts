@@ -6,6 +6,7 @@ import { hindranceTo, refuseFor } from "../../model/activity/rules.ts";
 import type { Cluster } from "../../model/cluster.ts";
 import { bytesOf } from "../../model/disks/replicas.ts";
 import { readClusterFacts } from "../../model/guests/cluster-facts.ts";
+import type { Places } from "../../model/guests/former-storages.ts";
 import { leftOutOn } from "../../model/guests/left-out.ts";
 import type { CardReach } from "../../model/guests/reach.ts";
 import type { Left } from "../../model/placement/assess.ts";
@@ -19,7 +20,7 @@ import { byBootOrder, type GuestSetup, readSetups } from "../../pve/guests/guest
 import { isAvailableOn } from "../../pve/guests/storage.ts";
 import { addressOf, type ClusterConfig, type PveNode } from "../../pve/nodes.ts";
 import { type Choices, type Destination, readDestination } from "./assess.ts";
-import { type Failback, formatFailback, needsRestart } from "./failback.ts";
+import { type Failback, formatFailback, needsRestart, withMoves } from "./failback.ts";
 import { formatFullCopy, fullCopyNotes, type Route } from "./full-copy.ts";
 import { readMachine, whyNotLive } from "./live.ts";
 import { findWiring, hasPendingLan, needsRepair, type Wiring } from "./plan-cards.ts";
@@ -27,6 +28,7 @@ import { assertHasOrigins, assertMayLeaveHa, assertMayMigrate, disabledJob, refu
 import { assertKeepsRouting } from "./router.ts";
 import type { SpaceClaim } from "./space.ts";
 import { findTransport, handoverNotes, onTargetStorages, type Transport } from "./transport.ts";
+import { wayHomeNotes } from "./way-home.ts";
 
 export interface MigrationRequest extends Choices {
   readonly guests: readonly string[] | "all";
@@ -248,9 +250,12 @@ async function findMigration(
     readMachine(target),
   ]);
   const staysOff = !runs && !unfinished;
-  const failback = await destination.failbackOf(guest);
+  const found = await destination.failbackOf(guest);
   const pending = unfinished?.way === "restart" ? "it may still be shutting down" : undefined;
-  const restoring = needsRestart(failback) ? "that cannot be done while it runs" : undefined;
+  // Which of its disks have to be moved after the migration is known only with the transport.
+  const restoring = needsRestart(found && withMoves(found, guest, []))
+    ? "that cannot be done while it runs"
+    : undefined;
   const route: Route = {
     ...{ config, guest, source, target, limitMbit },
     whyNotLive: (rate) =>
@@ -258,13 +263,14 @@ async function findMigration(
         ? (restoring ?? (restart ? "you gave --restart" : (pending ?? whyNotLive(guest, rate, from, to))))
         : "it is stopped",
   };
-  const check = (arriving: GuestSetup) =>
+  const check = (arriving: GuestSetup, copied?: Places) =>
     // The error state in which an unfinished migration may have left the guest is cleared by through-ha.ts.
-    destination.check(unfinished ? { ...arriving, ha: undefined } : arriving, failback, {
+    destination.check(unfinished ? { ...arriving, ha: undefined } : arriving, found, {
+      copiedKeys: [...(copied?.keys() ?? [])],
       staysOff,
       overcommit,
     });
-  const { replica: facts, ...transport } = await findTransport(cluster, route).catch(
+  const { replica: facts, ...transport } = await findTransport(cluster, route, found?.places).catch(
     async (error: unknown) => {
       // The assessment's obstacles come first, except that it knows nothing of a move to another storage.
       if (guest.disks.every(({ storage }) => !storage || isAvailableOn(storage, target.name)))
@@ -273,10 +279,13 @@ async function findMigration(
     },
   );
   const { initialSyncs, isHandover, fullCopy } = transport;
-  const checked = await check(onTargetStorages(route, transport));
+  const { wayHome } = fullCopy ?? {};
+  const failback = found && wayHome ? withMoves(found, guest, wayHome.moves) : found;
+  const checked = await check(onTargetStorages(route, transport), wayHome?.landings);
   checked.remarks.push(
     ...(await destination.checkVersions(guest, transport)),
     ...(fullCopy ? fullCopyNotes(route, fullCopy) : isHandover ? handoverNotes(route) : []),
+    ...(wayHome ? wayHomeNotes(route, wayHome) : []),
   );
   const disabled = initialSyncs?.length === 0 ? disabledJob(guest, facts?.job) : undefined;
   refuseAll(guest, [disabled, await obstacleOf(() => assertHasOrigins(cluster, guest, target))]);

@@ -27,7 +27,7 @@ export interface SpaceClaim {
   readonly unsent: readonly SpaceNeed[];
   /** What Proxmox copies into pools. */
   readonly copied: readonly SpaceNeed[];
-  /** What the old replica frees afterwards, as negative needs: at least, and once the guest's points have given way. */
+  /** What the old replica and a conversion free afterwards, as negative needs: at least, and once the guest's points have given way. */
   readonly freed: Readonly<Record<"least" | "most", readonly SpaceNeed[]>>;
   /** `unsent` lacks a disk whose changes only its sync can find. */
   readonly isIncomplete: boolean;
@@ -88,10 +88,14 @@ function claimOf(
     ...need,
     sync: syncs.get(facts?.guest.volumes[index]?.dataset ?? ""),
   }));
-  const freed = (bound: "least" | "most") =>
-    disks.flatMap(({ dataset, sync }) =>
+  const freed = (bound: "least" | "most") => [
+    ...disks.flatMap(({ dataset, sync }) =>
       sync?.bytes === undefined ? [] : { dataset, bytes: -Math.min(sync.bytes, sync.freed[bound]) },
-    );
+    ),
+    ...(copy?.needs ?? []).flatMap(({ dataset, bytes, isPassing }) =>
+      dataset && isPassing ? { dataset, bytes: -bytes } : [],
+    ),
+  ];
   const ways = [
     ...(facts?.job
       ? [

@@ -8,6 +8,7 @@ import { replicatedGuest } from "../../model/disks/replicated-guest.ts";
 import { assertPlanned, planRoom } from "../../model/disks/thin/room.ts";
 import { readStore } from "../../model/disks/thin/store.ts";
 import { basePurpose } from "../../model/disks/thin/take.ts";
+import type { Places } from "../../model/guests/former-storages.ts";
 import { blockingDisks, planProtection, replicatedDisks } from "../../model/protection-plan/plan.ts";
 import { fixOf, whyOf } from "../../model/protection-plan/wording.ts";
 import { isReplicated, isSet, nextSettings, snapshotNames, volumesOf } from "../../pve/guests/config.ts";
@@ -18,6 +19,7 @@ import { findJob, jobsOf } from "../../pve/replication/jobs.ts";
 import { findSyncs, type PlannedSync } from "../replication/plan.ts";
 import { type FullCopy, isLocal, planFullCopy, type Route } from "./full-copy.ts";
 import { assertHasUnusedDisks, assertKeepsSnapshots } from "./refusals.ts";
+import { planWayHome } from "./way-home.ts";
 
 export interface Transport {
   /** The initial syncs that must come first. It is undefined if the migration uses no replica. */
@@ -27,15 +29,17 @@ export interface Transport {
   readonly fullCopy?: FullCopy | undefined;
 }
 
-/** Throws E_MOVE, E_BANDWIDTH_UNKNOWN or one of the E_COPY_ errors. */
+/** `places` are the storages to which a restored guest returns. Throws E_MOVE, E_BANDWIDTH_UNKNOWN or one of the E_COPY_ errors. */
 export async function findTransport(
   cluster: Cluster,
   route: Route,
+  places?: Places,
 ): Promise<Transport & { readonly replica?: Replica | undefined }> {
   const { config, guest, source, limitMbit } = route;
   const [{ storages }, target] = [config, route.target.name];
   await assertHasUnusedDisks(config, guest, source);
   if (guest.disks.every(({ isShared }) => isShared)) return { initialSyncs: undefined };
+  if (places) return { initialSyncs: undefined, fullCopy: await planWayHome(route, places) };
   const job = findJob(config, { guest: guest.id, target });
   const isHandover = isThinGuest(guest, storages);
   const copyAll = async (reason: FullCopy["reason"]) => ({

@@ -167,9 +167,14 @@ export function readRecordedGuests(
 
 /**
  * The records that are still needed once a guest has had its settings restored on its node. That node's records keep only
- * what could not be restored, and those of later failovers only what was left out on other nodes.
+ * what could not be restored, and those of later failovers only what was left out on other nodes. With `mustMove`, a
+ * restored guest has disks that are not on their former storages yet, which that node's record goes on saying.
  */
-export function afterFailback(records: readonly AdjustmentRecord[], guest: Guest): AdjustmentRecord[] {
+export function afterFailback(
+  records: readonly AdjustmentRecord[],
+  guest: Guest,
+  mustMove = false,
+): AdjustmentRecord[] {
   const own = recordsOf(records, guest);
   const first = own.findIndex(({ node }) => node === guest.home);
   return records.flatMap((record) => {
@@ -183,7 +188,10 @@ export function afterFailback(records: readonly AdjustmentRecord[], guest: Guest
           (record.node === guest.home || one.value === undefined)),
     );
     const isStopover = record.node !== guest.home;
-    return adjustments.length > 0 ? [{ ...record, adjustments, ...(isStopover && { isStopover }) }] : [];
+    const isRestored = (mustMove && record === own[first]) || undefined;
+    return adjustments.length > 0 || isRestored
+      ? [{ ...record, adjustments, isRestored, ...(isStopover && { isStopover }) }]
+      : [];
   });
 }
 

@@ -125,6 +125,8 @@ export interface AssessOptions {
   readonly restarted?: ReadonlyMap<string, Assessment>;
   /** The guest is migrated while it is off and stays off, so only what Proxmox's migration refuses is an obstacle. */
   readonly staysOff?: boolean;
+  /** The volumes for which the migration has checked the storages itself, because they get other ones on the way. */
+  readonly copiedKeys?: readonly string[] | undefined;
   /** Start it although the node has too little free memory. */
   readonly overcommit?: boolean;
   /** Start it with fewer CPUs, another CPU type or machine version, or without a network card that has no bridge. */

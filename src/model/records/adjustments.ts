@@ -30,6 +30,8 @@ const recordJson = z.object({
   atMs: z.number(),
   /** The guest has since failed back to the node of an earlier failover, so this node is not where it belongs. */
   isStopover: z.boolean().optional(),
+  /** It has continued from a backup, on whichever storage had room. `original` has the storages to which it returns. */
+  isRestored: z.boolean().optional(),
   /**
    * The guest's settings on that node. They also tell it from a later guest with its VMID, and say whether a setting that
    * only a second failover changed belongs to this node.
@@ -94,6 +96,7 @@ interface AdjustedGuest {
   readonly owner?: string | undefined;
   /** The time of the failover, if that is not now. */
   readonly atMs?: number;
+  readonly isRestored?: boolean;
   readonly adjustments: readonly (SettingChange & { readonly why: string })[];
 }
 
@@ -113,7 +116,7 @@ export async function recordAdjustments(here: Host, guests: readonly AdjustedGue
 
 function withRecord(
   records: AdjustmentRecord[],
-  { guest, adjustments, atMs = clock.now() }: AdjustedGuest,
+  { guest, adjustments, atMs = clock.now(), isRestored }: AdjustedGuest,
   text: string | undefined,
 ): AdjustmentRecord[] {
   if (text === undefined) return records;
@@ -129,6 +132,7 @@ function withRecord(
       tool: guest.tool,
       node: guest.home,
       atMs,
+      ...(isRestored && { isRestored }),
       original,
       adjustments: adjustments.map((one) => {
         const { key, section, value, why } = one;

@@ -111,6 +111,13 @@ export const FILES: readonly Installed[] = [
     removedBy: "Only you, because it may have the last copy of a guest",
   },
   {
+    names: ["/var/lib/vz/tailmox-transit"],
+    purpose:
+      "The disks of a [restored guest on its way back](failback.md#guests-that-were-restored-from-a-backup) to or from ZFS. Meanwhile, `/etc/pve/storage.cfg` has the storage `tailmox-transit-VMID`.",
+    createdBy: "`failback` and `migrate`",
+    removedBy: "The same commands, once the guest no longer uses it. Empty directories stay.",
+  },
+  {
     names: ["/etc/tailmox/monitor-webhooks", "/etc/tailmox/monitor-heartbeat"],
     purpose: "This node's copies of the webhook and heartbeat URLs, readable only by root",
     createdBy: "`monitor on`",

@@ -40,7 +40,7 @@ interface StorageType {
 
 const GUESTS: readonly Content[] = ["images", "rootdir"];
 const VMS: readonly Content[] = ["images"];
-const SHARE: readonly StorageTrait[] = ["shared", "mounted", "files"];
+const SHARE: readonly StorageTrait[] = ["shared", "mounted", "files", "importsRaw", "importsImages"];
 const LUNS: readonly StorageTrait[] = ["shared", "noSnapshots"];
 const CEPH_PORTS = [3300, 6789];
 

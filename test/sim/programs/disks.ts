@@ -150,10 +150,12 @@ function move(call: Call, id: string, slot: string, storage: string, mustDelete:
   assertMovable(node, id, slot, storage, mustDelete);
   const isCt = isContainer(node, id);
   const { volid, options: before } = diskAt(node, id, slot);
-  const [source, moved] = [
+  const [source, free] = [
     openVolume(node, volid),
     freeVolid(node, storage, id, /(?<=\.)qcow2$/.exec(volid)?.[0]),
   ];
+  const moved = volid.includes("-cloudinit") ? free.replace(/disk-\d+/, "cloudinit") : free;
+  if (findVolume(node, moved)) throw new Exit(`volume '${moved}' already exists`, 255);
   // LVM has extents of 4 MiB, which only shows in the size of an EFI disk.
   const options = isOnThin(node, moved) ? before.replace(/size=\d{1,3}K/, "size=4M") : before;
   const size = options.includes("size=") ? sizeIn(options) : (source.size ?? sizeIn(""));

@@ -3,7 +3,7 @@ import { parseGuestConfig } from "../../../src/pve/guests/config.ts";
 import { portsFor } from "../cards.ts";
 import { assertMigratable, assertStartable, type Migration } from "../guest-needs.ts";
 import { assertEnabledOn } from "../storage-config.ts";
-import { allocate, findVolume, freeVolume, isSimulated, storageOf, volidsOn } from "../storages.ts";
+import { allocate, findVolume, freeVolume, isSimulated, keyOf, storageOf, volidsOn } from "../storages.ts";
 import { copyWholeDisks } from "../thin-migration.ts";
 import { isLv } from "../thin-pools.ts";
 import { type Call, Exit, type Program, type SimNode, type Volume } from "../world.ts";
@@ -193,7 +193,8 @@ export async function migrateGuest(
         parseGuestConfig(configOn(source, id).text),
         options.storageMap ?? "",
       );
-      const datasets = datasetsOf(source.db, id);
+      const converted = [...whole.keys()].map((volid) => keyOf(source, volid));
+      const datasets = datasetsOf(source.db, id).filter((name) => !converted.includes(name));
       const copies = new Map(datasets.map((name) => [name, job ? name : copyVolume(source, target, name)]));
       // QEMU mirrors what was written after the last snapshot.
       for (const [name, copy] of copies) volumeOn(target, copy).data = volumeOn(source, name).data;
@@ -202,7 +203,7 @@ export async function migrateGuest(
       const mirrored = [...source.volumes].filter(
         ([name, disk]) =>
           (source.running.get(id)?.includes(disk) ?? isAttached(name)) &&
-          !datasets.includes(name) &&
+          ![...datasets, ...converted].includes(name) &&
           !isLv(source, name),
       );
       // Proxmox would choose another name for a disk whose name is taken, which is not simulated.

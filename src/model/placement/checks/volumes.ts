@@ -64,7 +64,10 @@ type Presence = number | "present" | Missing;
 
 export function checkVolumes(context: Context): Source {
   const system = systemDiskOf(context);
-  const volumes = volumesOf(context).filter(({ role }) => role !== "unused");
+  const { copiedKeys = [] } = context.options;
+  const volumes = volumesOf(context).filter(
+    ({ role, slot }) => role !== "unused" && !copiedKeys.includes(slot),
+  );
   for (const volume of volumes.filter(({ isCdrom }) => isCdrom)) {
     if (isCloudInit(volume)) checkCloudInitDrive(context, volume, system);
     else checkCd(context, volume, system);

@@ -126,10 +126,10 @@ async function untilMoment(sim: Simulator, homes: Homes, isBooting: boolean) {
 
 test.each(MOMENTS)(
   "a kill or a power cut while %s leaves nothing, and the test is repeated",
-  async (_, ...moment) => {
+  async (_, homes, isBooting) => {
     for (const isPowerCut of [false, true])
       await simulate(TWO_SITES, async (sim) => {
-        const { answer } = await untilMoment(sim, ...moment);
+        const { answer } = await untilMoment(sim, homes, isBooting);
         if (isPowerCut) {
           await sim.crash("pve2");
           await sim.boot("pve2");
@@ -144,9 +144,9 @@ test.each(MOMENTS)(
 
 test.each(MOMENTS)(
   "without quorum while %s, the test gives its memory and its space to the failover",
-  (_, ...moment) =>
+  (_, homes, isBooting) =>
     simulate({ ...TWO_SITES, qdevice: false }, async (sim) => {
-      const { saved } = await untilMoment(sim, ...moment);
+      const { saved } = await untilMoment(sim, homes, isBooting);
       await cutPower(sim);
       await sim.wait(60_000);
       expect([...sim.node("pve2").running.keys(), ...sim.node("pve2").volumes.keys()]).toEqual([]);
