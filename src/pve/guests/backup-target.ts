@@ -59,12 +59,22 @@ export function chooseTarget(
     return { why: `the storages of ${node} could not be read: ${spaces}`, fix: `on ${node}: pvesm status` };
   const used = disksOf(guest).map(({ storageId }) => storageId);
   const isUsed = ({ storage }: Space) => Number(used.includes(storage));
+  // It holds the node's system and the archives, and is small beside the installer's pool.
+  const isOnRoot = ({ storage }: Space) => Number(storage === "local");
+  // A container's volume without a size is a directory or a dataset, and cannot become a block device.
+  const isSizeless = savedDisks(backup.config).some(
+    ({ role, options }) => role === "mount" && /^0\D?$/.test(options.get("size") ?? ""),
+  );
   const usable = spaces
+    .filter((one) => !isSizeless || hasTrait(one, "importsImages") || hasTrait(one, "sendsSnapshots"))
     // The disks are restored under a spare VMID, so Proxmox has to be able to rename them.
     .filter((one) => one.active && hasTrait(one, "renames"))
     .filter(({ content }) => contentAllows(listOf(content), diskContent(guest)))
     .filter(({ storage }) => storage === (restoreTo ?? storage))
-    .sort((a, b) => a.shared - b.shared || isUsed(b) - isUsed(a) || b.avail - a.avail);
+    .sort(
+      (a, b) =>
+        a.shared - b.shared || isOnRoot(a) - isOnRoot(b) || isUsed(b) - isUsed(a) || b.avail - a.avail,
+    );
   const [largest] = usable.toSorted((a, b) => b.avail - a.avail);
   const kind = guest.tool === "qm" ? "VM disks" : "containers";
   if (!largest) {

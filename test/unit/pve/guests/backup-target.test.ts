@@ -27,6 +27,13 @@ test("otherwise takes the largest local storage before a shared one", () => {
   expect(choose([storage("local-lvm", 7), nas])).toBe("8 on nas");
 });
 
+test("uses the root file system only if no other local storage has room, even for a guest that came from it", () => {
+  const text = "rootfs: local:100/vm-100-disk-0.raw,size=8G\n";
+  const root = storage("local", 90, { type: "dir" });
+  expect(choose([root, storage("local-lvm", 9)], {}, text)).toBe("8 on local-lvm");
+  expect(choose([root, storage("local-lvm", 7)], {}, text)).toBe("8 on local");
+});
+
 test.each([{ active: 0 }, { content: "rootdir,backup" }, { type: "iscsi" }])(
   "skips a storage with %j",
   (more) => {
@@ -46,11 +53,15 @@ test("refuses disks that may not fit, unless the user accepts that", () => {
   expect(choose([storage("local-lvm", 7)], { mayNotFit: true })).toBe("8 on local-lvm");
 });
 
-test("counts the mount points that the backup contains, and at least the archive", () => {
+test("counts the mount points that the backup contains", () => {
   const text = "rootfs: a:vm-100-disk-0,size=2G\nmp0: a:vm-100-disk-1,mp=/a,size=1536M\nmp1: /srv,mp=/b\n";
   expect(choose([storage("a", 9)], {}, text)).toBe("2 on a");
   expect(choose([storage("a", 9)], {}, text.replace("mp=/a", "mp=/a,backup=1"))).toBe("3.5 on a");
-  expect(choose([storage("a", 9)], {}, "rootfs: a:100/subvol-100-disk-0.subvol,size=0T\n")).toBe("1 on a");
+});
+
+test("restores a container without a size only where Proxmox can create such a volume", () => {
+  const spaces = [storage("local-lvm", 900), storage("local", 9, { type: "dir" })];
+  expect(choose(spaces, {}, "rootfs: local:100/subvol-100-disk-0.subvol,size=0T\n")).toBe("1 on local");
 });
 
 test("does not take unreadable storages for missing ones", () => {
