@@ -1,5 +1,6 @@
 /** What an owner types, from two standalone hosts through an outage and back. A story may grow, but must keep its steps. */
 
+import { BACKUP_LISTINGS_STATE } from "../../src/model/records/backup-listings.ts";
 import { addBackupStorage, backUp } from "../sim/programs/backups.ts";
 import { simulateLinks } from "../sim/programs/links.ts";
 import { serveDashboards } from "../sim/programs/monitor.ts";
@@ -92,6 +93,14 @@ async function outage({ sim, scene, tailmox, dashboard }: Stage): Promise<void> 
   await sim.crash("pve1");
   await sim.wait(3 * MINUTE);
   await look();
+  // Without the record of a node's backups, it is unknown whether the container can start.
+  scene("no record of backups");
+  const listings = sim.node("pve2").read(BACKUP_LISTINGS_STATE.path);
+  sim.node("pve2").write(BACKUP_LISTINGS_STATE.path, undefined);
+  if (!sim.node("pve2").hasZfsPool) await dashboard("pve2");
+  sim.node("pve2").write(BACKUP_LISTINGS_STATE.path, listings);
+
+  scene("outage");
   await tailmox("pve2", "failover pve1 --dry-run");
   await tailmox("pve2", "failover pve1 --yes");
 
