@@ -1,7 +1,9 @@
 /** The stages that consist of a setting. */
 
+import { planBackups } from "../guests/index.ts";
 import {
   AUTO_REPLICATE,
+  BACKUP_COPIES,
   NO_SCHEDULE,
   RESTORE_POINTS,
   SITE,
@@ -117,7 +119,10 @@ export const scheduledTestsStage: Stage = {
   covers: /^settings$/,
   async inspect(facts, { cluster }) {
     const state = stateOf(facts, TEST_FAILOVER, (schedule) => schedule, `the schedule is ${NO_SCHEDULE}`);
-    return state.state === "missing" && !canReplicate(await cluster.config()) ? lackingStorage(facts) : state;
+    if (state.state !== "missing" || canReplicate(await cluster.config())) return state;
+    const getsCopies =
+      facts.settings.get(BACKUP_COPIES) !== false && (await planBackups(cluster)).some(({ copy }) => copy);
+    return getsCopies ? state : lackingStorage(facts);
   },
   run: (setup) => change(setup, TEST_FAILOVER, [[TEST_FAILOVER, "sun 03:00"]]),
 };

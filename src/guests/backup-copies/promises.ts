@@ -11,6 +11,7 @@ import {
   offsiteNodes,
   planBackup,
 } from "../../model/protection-plan/backup.ts";
+import { readAdjustments } from "../../model/records/adjustments.ts";
 import {
   BACKUP_COPIES_STATE,
   type BackupCopy,
@@ -45,16 +46,18 @@ export async function planBackups(
   changed = (guest: GuestSetup) => guest,
 ): Promise<PlannedBackup[]> {
   const { here } = cluster;
-  const [config, clusterFacts, jobs, jobsText = "", stored] = await Promise.all([
+  const [config, clusterFacts, jobs, jobsText = "", stored, adjustments] = await Promise.all([
     cluster.config(),
     readClusterFacts(here),
     readBackupJobs(here),
     readPveFile(here, JOBS_CFG),
     readCopies(cluster),
+    readAdjustments(here),
   ]);
   const facts: BackupFacts = {
     cluster: clusterFacts,
     nodes: [...config.members.keys()],
+    adjustments,
     nowMs: clock.now(),
   };
   const ids = [...config.homes].flatMap(([id, home]) => (home === (node ?? home) ? id : []));

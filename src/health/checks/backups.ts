@@ -40,8 +40,8 @@ export function backupFindings(
         : [];
     },
   );
-  // Whatever keeps a copy from being made is a finding of its own.
-  const late = promised.filter((one) => !one.copy.obstacle && isLate(one));
+  // A lack of room is reported at once, with its own advice.
+  const late = promised.filter((one) => one.copy.obstacle?.code !== "no-room" && isLate(one));
   return [
     ...[...Map.groupBy(late, ({ copy }) => `${copy.from} ${copy.to}`).values()].flatMap((own) =>
       lateCopies(facts, own),

@@ -58,6 +58,20 @@ export function movesTo(places: Places, guest: string, volumes: readonly GuestVo
   });
 }
 
+/**
+ * Such a guest gets no replica unless the owner asks for one, because that would keep it on the kind of storage that the
+ * failover has happened to choose. Its backups are copied instead.
+ */
+export function awaitsItsStorages(
+  config: Parameters<typeof formerStorages>[0],
+  records: readonly AdjustmentRecord[],
+  guest: GuestSetup,
+): boolean {
+  return records.some(
+    ({ guest: id, node }) => id === guest.id && isOffItsStorages(config, records, guest, node),
+  );
+}
+
 /** Whether a failback to `node` has yet to take one of the guest's volumes to another storage. */
 export function isOffItsStorages(
   ...[config, records, guest, node]: Parameters<typeof formerStorages>

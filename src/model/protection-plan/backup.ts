@@ -12,6 +12,8 @@ import { jobsOf } from "../../pve/replication/jobs.ts";
 import { longestPauseMs } from "../../pve/replication/schedule.ts";
 import { hasTrait } from "../../pve/traits/storage-types.ts";
 import type { ClusterFacts } from "../guests/cluster-facts.ts";
+import { awaitsItsStorages } from "../guests/former-storages.ts";
+import type { AdjustmentRecord } from "../records/adjustments.ts";
 import { COPIES_STORAGE, NO_BACKUP_TAG, STOP_TAG } from "../records/backup-copies.ts";
 import { isTestVmid } from "../records/scheduled-tests.ts";
 import { hasNoReplicaTag } from "../replicas/remembered.ts";
@@ -34,6 +36,7 @@ export type BackupPlan =
 export interface BackupFacts {
   readonly cluster: ClusterFacts;
   readonly nodes: readonly string[];
+  readonly adjustments: readonly AdjustmentRecord[];
   readonly nowMs: number;
 }
 
@@ -44,7 +47,7 @@ export function offsiteNodes({ cluster, nodes }: BackupFacts, home: string): str
 
 /** `jobs` are those that back the guest up on its node. */
 export function planBackup(guest: GuestSetup, jobs: readonly BackupJob[], facts: BackupFacts): BackupPlan {
-  const { cluster, nowMs } = facts;
+  const { cluster, adjustments, nowMs } = facts;
   const system = systemDiskOf(guest);
   const targets = offsiteNodes(facts, guest.home);
   if (!system?.storageId || !isWanted(guest)) return { step: "none", reason: "unwanted" };
@@ -59,7 +62,9 @@ export function planBackup(guest: GuestSetup, jobs: readonly BackupJob[], facts:
   const reason =
     onSystem && isShared(onSystem)
       ? isOffsite(onSystem) && "offsite-disks"
-      : canHaveReplica(guest, cluster, targets) && "replica";
+      : canHaveReplica(guest, cluster, targets) &&
+        !awaitsItsStorages(cluster, adjustments, guest) &&
+        "replica";
   if (reason) return { step: "none", reason };
 
   const pauseOf = ({ options }: BackupJob) =>

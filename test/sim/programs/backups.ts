@@ -74,7 +74,10 @@ function diskLines(node: SimNode, config: string) {
 export function backUp(sim: World, id: string): void {
   const node = sim.node(sim.nodes.find(({ isOn }) => isOn)?.db.guests.get(id)?.node ?? "");
   const content = contentOf(node, id);
-  node.write(`/var/log/vzdump/qemu-${id}.log`, `${sim.seconds} INFO: Finished Backup of VM ${id} (00:00:30)\n`);
+  node.write(
+    `/var/log/vzdump/qemu-${id}.log`,
+    `${sim.seconds} INFO: Finished Backup of VM ${id} (00:00:30)\n`,
+  );
   vaults.get(sim)?.backups.push({ ...content, volid: `vault:backup/${id}/${sim.seconds}` });
 }
 

@@ -8,6 +8,8 @@ import { readStatus } from "../../../src/health/overview.ts";
 import { readClusterFacts } from "../../../src/model/guests/cluster-facts.ts";
 import { BACKUP_COPIES_STATE, type BackupCopy } from "../../../src/model/records/backup-copies.ts";
 import { BACKUP_LISTINGS_STATE } from "../../../src/model/records/backup-listings.ts";
+import { applySettings } from "../../../src/settings/apply.ts";
+import { backupListingPart } from "../../../src/settings/parts/backup-listing.ts";
 import { meters } from "../../sim/meter.ts";
 import { backUp } from "../../sim/programs/backups.ts";
 import { type Simulator, simulate } from "../../sim/simulator.ts";
@@ -21,7 +23,8 @@ const HOMES: Homes = {
 
 /** The guest's node records its new backup first, which makes the other node look. */
 async function runTimers(sim: Simulator): Promise<void> {
-  for (const name of ["pve1", "pve2"]) await sim.applySettings(name);
+  for (const name of ["pve1", "pve2"])
+    await sim.run(name, (cluster) => applySettings(cluster, {}, [backupListingPart]), { isService: true });
 }
 
 async function passHours(sim: Simulator, hours: number): Promise<void> {
@@ -130,8 +133,8 @@ test("a copy is late after a missed night, until the next one arrives", () =>
 test.each([
   ["of a weekly job is not late after five days", { ...ARRIVED, schedule: "sun 01:00" }, 0],
   [
-    "with an obstacle has a finding of its own",
-    { obstacle: { code: "failed", node: "pve1", reason: "", sinceMs: 0 } },
+    "without room has a finding of its own",
+    { obstacle: { code: "no-room", node: "pve1", reason: "", sinceMs: 0 } },
     0,
   ],
   ["that the guest's former node has promised is not expected", { from: "pve2", to: "pve1" }, 0],

@@ -333,7 +333,8 @@ test("no stage waits for replication once every guest is protected otherwise", (
     const all = (state: string) => ({
       replication: state,
       "restore-points": state,
-      "scheduled-tests": state,
+      // It is offered, because it tests backups too.
+      "scheduled-tests": "skipped",
     });
     expect(await runSetup(sim, { skip: only() })).toMatchObject(all("waiting"));
     backUp(sim, "100");

@@ -5,10 +5,10 @@ import { unix } from "../../../host/unix-text.ts";
 import { activitiesOf } from "../../../model/activity/activity.ts";
 import { readActivityFacts } from "../../../model/activity/read.ts";
 import { hindranceTo } from "../../../model/activity/rules.ts";
-import { isOffItsStorages } from "../../../model/guests/former-storages.ts";
+import { awaitsItsStorages } from "../../../model/guests/former-storages.ts";
 import { planProtection, stepOf } from "../../../model/protection-plan/plan.ts";
 import type { ProtectionPlan } from "../../../model/protection-plan/types.ts";
-import { type AdjustmentRecord, readAdjustments } from "../../../model/records/adjustments.ts";
+import { readAdjustments } from "../../../model/records/adjustments.ts";
 import type { InitialSync } from "../../../model/records/initial-syncs.ts";
 import type { LostJob, ReplicaRecord } from "../../../model/records/replicas.ts";
 import { RESTORES_STATE } from "../../../model/records/restores.ts";
@@ -96,7 +96,8 @@ export async function surveyNode(view: ClusterView, source: PveNode, home: strin
       );
       const unfit = isRestored
         ? "it is being restored"
-        : (whyUnfit(view, guest, text) ?? whyNotYet(config, adjustments, guest));
+        : (whyUnfit(view, guest, text) ??
+          (awaitsItsStorages(config, adjustments, guest) ? RESTORED : undefined));
       const isQueued = queue.some((sync) => sync.guest === id && !sync.cancelled);
       return { guest, record, isQueued, plans, busy: whyBusy(guest), ...needsOf(view, guest, record, unfit) };
     });
@@ -140,18 +141,7 @@ function whyUnfit({ config, settings }: ClusterView, guest: GuestSetup, text: st
   return offsite.length === 0 || offsite.some(canUse) ? "its disks are on shared storage" : undefined;
 }
 
-/** A replica would keep a restored guest on the kind of storage that the failover has happened to choose. */
-function whyNotYet(
-  config: ClusterConfig,
-  records: readonly AdjustmentRecord[],
-  guest: GuestSetup,
-): string | undefined {
-  return records.some(
-    ({ guest: id, node }) => id === guest.id && isOffItsStorages(config, records, guest, node),
-  )
-    ? "it was restored from a backup, and its failback returns it to its former storage"
-    : undefined;
-}
+const RESTORED = "it was restored from a backup, and its failback returns it to its former storage";
 
 /** The marker in the description of a VM of `tailmox testbed` (src/testbed/vms.ts) counts only on the VM that it names. */
 function isTestVm({ id }: GuestSetup, text: string): boolean {

@@ -1,6 +1,11 @@
 import { describe, expect, test } from "bun:test";
 import { reasonOf } from "../../../../src/errors.ts";
-import { AUTO_REPLICATE, REPLICATE_THIN } from "../../../../src/model/settings/keys.ts";
+import {
+  AUTO_REPLICATE,
+  BACKUP_COPIES,
+  REPLICATE_RATE,
+  REPLICATE_THIN,
+} from "../../../../src/model/settings/keys.ts";
 import { writeSettings } from "../../../../src/model/settings/settings.ts";
 import { readHome } from "../../../sim/homes.ts";
 import { addBackupStorage, backUp } from "../../../sim/programs/backups.ts";
@@ -8,6 +13,7 @@ import { COPY_MS } from "../../../sim/programs/disks.ts";
 import { killAtEachChange, type Simulator, simulate } from "../../../sim/simulator.ts";
 import { STORAGES } from "../../../sim/storage-config.ts";
 import { afterSetup, loseHome, returnHome } from "../../setup/home-story.ts";
+import { promisesIn } from "../backup-copies/pair.ts";
 import { failback } from "../failback/simulated.ts";
 import { configOf, said } from "../failover/backed-up.ts";
 import { before, errorOf, failing } from "../failover/on-simulator.ts";
@@ -241,19 +247,22 @@ test("a mount point that stayed on the NAS comes back with the guest", () =>
     );
   }));
 
-test("automatic replication does not tie the guest to the storage that the failover chose", () =>
+test("automatic replication does not tie the guest to the storage that the failover chose, and it gets backups instead", () =>
   simulate(TWO_SITES, async (sim) => {
-    const { expectHome } = await away(sim, ON_NAS);
+    const { written } = await away(sim, ON_NAS);
     await sim.run("pve1", ({ here }) =>
       writeSettings(here, [
         [AUTO_REPLICATE, "on"],
         [REPLICATE_THIN, "on"],
+        [REPLICATE_RATE, "80mbit"],
+        [BACKUP_COPIES, "on"],
       ]),
     );
     await sim.applySettings();
     await sim.wait(600_000);
+    expect(promisesIn(sim)).toMatchObject([{ guest: "100", from: "pve2", to: "pve1" }]);
     await sim.run("pve2", goHome);
-    expectHome();
+    expect([placesOf(sim), lastWrites(sim, "pve1")]).toEqual([["rootfs on nas"], written]);
     expect(said(sim)).toContain("put its disks back on nas");
   }));
 
