@@ -3,8 +3,9 @@ import { readReplicaList } from "../../../../src/guests/replication/list.ts";
 import { testFailovers } from "../../../../src/guests/test-failover/test-failover.ts";
 import { deleteSavedData } from "../../../../src/guests/unreplicated/saved-data.ts";
 import { killAtEachChange, type Simulator, simulate } from "../../../sim/simulator.ts";
+import { failback } from "../failback/simulated.ts";
 import { configOf, expectNoLeftovers, said } from "../failover/backed-up.ts";
-import { before, errorOf, OPTIONS, records } from "../failover/on-simulator.ts";
+import { before, errorOf, failover, OPTIONS, records } from "../failover/on-simulator.ts";
 import {
   bootHome,
   bootNas,
@@ -85,6 +86,35 @@ test("an instance that has kept running on the NAS shares no disk with the resto
     await sim.wait(180_000);
     expect([sim.runningOn("100"), lastWrites(sim, "pve2")]).toEqual([["pve2"], [away]]);
     expect(sim.shared.get(DISK)?.data.at(-1)).toBe(atHome);
+  }));
+
+test("after failback --undo, the instance on the NAS continues, and its disk is no saved data", () =>
+  simulate(TWO_SITES, async (sim) => {
+    await twoHomes(sim, OFFERED);
+    await sim.partition("pve1");
+    await sim.run("pve2", failOverAll);
+    const [atHome = ""] = sim.write("100");
+    expect((await sim.run("pve2", failback({ guests: ["100"], undo: true }))).left).toEqual([]);
+    await sim.partition();
+    await sim.wait(300_000);
+    expect([sim.runningOn("100"), lastWrites(sim, "pve1"), placesOf(sim)]).toEqual([
+      ["pve1"],
+      [atHome],
+      ["rootfs on nas"],
+    ]);
+    expect(JSON.stringify(records(sim))).not.toContain(DISK);
+  }));
+
+test("a guest that HA manages and has moved in vain is restored if it is named", () =>
+  simulate(TWO_SITES, async (sim) => {
+    const { saved } = await twoHomes(sim, OFFERED);
+    sim.node("pve1").write("/etc/pve/ha/resources.cfg", "ct: 100\n\tstate started\n");
+    await sim.wait(30_000);
+    await cutPower(sim);
+    await sim.wait(600_000);
+    expect((await sim.run("pve2", failover({ guests: ["100"], acceptRisks: ["alone"] }))).left).toEqual([]);
+    await sim.wait(120_000);
+    expect([lastWrites(sim, "pve2"), placesOf(sim)]).toEqual([saved, ["rootfs on local-lvm"]]);
   }));
 
 test("a silent storage at another site is waited for, because its data is newer and has not been lost", () =>

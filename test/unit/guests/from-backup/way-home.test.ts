@@ -175,6 +175,20 @@ describe.each(DETOURS)("with a conversion %s", (_, homes, node) => {
       expectHome();
     }));
 
+  test.each(["pve1", "pve2"])("it ends well after %s loses power during the migration", (victim) =>
+    simulate(TWO_SITES, async (sim) => {
+      const { expectHome } = await away(sim, homes);
+      before(sim, /pct migrate/, () => sim.clock.after(1_000, () => sim.node(victim).crash()));
+      await sim.run("pve2", goHome).catch(() => undefined);
+      await sim.boot(victim);
+      await sim.wait(60_000);
+      const { left } = await sim.run("pve2", goHome);
+      if (left[0]?.fix.includes("on pve2: pct unlock 100")) await byHand(sim, "pve2", "pct", "unlock", "100");
+      await sim.run("pve2", goHome);
+      expectHome();
+    }),
+  );
+
   test.each(["move-volume", "migrate"])(
     "the guest runs with its data if pct %s fails, and a second run finishes",
     (verb) =>
