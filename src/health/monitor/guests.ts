@@ -4,8 +4,11 @@ import { line } from "../../host/json.ts";
 import { READ_GUESTS } from "../../host/programs.ts";
 import { unix } from "../../host/unix-text.ts";
 import type { ClusterFacts } from "../../model/guests/cluster-facts.ts";
+import { placeOf } from "../../model/versions/backups.ts";
 import { lastBackupOf } from "../../model/versions/known-backups.ts";
 import { type Section, setting } from "../../pve/files/section-file.ts";
+import { isShared } from "../../pve/guests/storage.ts";
+import { folderOf } from "../../pve/guests/storage-location.ts";
 import { joinStates, parseReplicationState } from "../../pve/replication/state.ts";
 import type { ClusterView } from "./view.ts";
 
@@ -54,6 +57,15 @@ function targetOf(kind: string, archive: string): string {
   return line.parse(kind === "vzdump" ? folder : kind);
 }
 
+/** It is a label of the metrics, so it is what `targetOf` gives. Only a copy on another node has no log. */
+function listedTarget({ storage, node }: { storage: Section; node: string }, home: string): string {
+  if (storage.type === "pbs") return PBS;
+  const folder = folderOf(storage, "backup");
+  return folder && (node === home || isShared(storage))
+    ? targetOf("vzdump", `${folder}/archive`)
+    : placeOf(storage, node);
+}
+
 /**
  * Lists the replicas and the last backup of each guest, and the guests without a known backup. The log only says how the
  * last attempt has ended, unless no listing can have that backup.
@@ -90,7 +102,7 @@ export function replicasOf(
         {
           ...guest,
           kind: "backup",
-          place: last.place,
+          place: listedTarget(last, guest.node),
           time: last.timeMs / 1000,
           ok: backup?.state !== "failed",
         },

@@ -13,7 +13,7 @@ import { isSameGuest } from "../../pve/guests/identity.ts";
 import { isAvailableOn, isShared, storageOf } from "../../pve/guests/storage.ts";
 import type { ClusterFacts } from "../guests/cluster-facts.ts";
 import type { BackupListing, ListedArchive } from "../records/backup-listings.ts";
-import { type BackupOptions, chooseBackups, listOnNodes, placeOf } from "./backups.ts";
+import { type BackupOptions, chooseBackups, listOnNodes } from "./backups.ts";
 
 /** Lists a node's storages, and chooses the backups from which it would restore the `dependent` guests. Never throws. */
 export async function readListing(
@@ -105,7 +105,7 @@ export function lastBackupOf({ storages, listings }: ClusterFacts, guest: string
   const all = listings.flatMap(({ id: node, archives }) =>
     archives.flatMap(({ guest: id, volid, timeMs, restore }) => {
       const storage = id === guest ? storageOf(storages, volid) : undefined;
-      return storage ? { place: placeOf(storage, node), timeMs, isRestorable: restore !== undefined } : [];
+      return storage ? { storage, node, timeMs, isRestorable: restore !== undefined } : [];
     }),
   );
   return all.sort((a, b) => Number(b.isRestorable) - Number(a.isRestorable) || b.timeMs - a.timeMs)[0];

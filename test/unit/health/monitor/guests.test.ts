@@ -4,6 +4,8 @@ import { tmpdir } from "node:os";
 import { dirname, join } from "node:path";
 import { guestsProbe, replicasOf } from "../../../../src/health/monitor/guests.ts";
 import type { Answer } from "../../../../src/host/gather.ts";
+import { parseClusterFacts } from "../../../../src/model/guests/cluster-facts.ts";
+import { BACKUP_LISTINGS_STATE } from "../../../../src/model/records/backup-listings.ts";
 import { RELEASES, recordedHost } from "../../../recordings/recorded.ts";
 
 /** As vzdump writes it (docs/facts/proxmox.md#backups). */
@@ -111,4 +113,21 @@ test("a migrated guest keeps its backup, and the newest one counts", async () =>
 
 test("a node that reports nothing about guests adds none to the list", () => {
   expect(replicasOf(new Map([["pve1", { answers: new Map() }]]))).toEqual({ copies: [], notSaved: [] });
+});
+
+test.each([
+  ["pbs: store\n", "pve2", "Proxmox Backup Server"],
+  ["nfs: store\n", "pve2", "store"],
+  ["dir: store\n\tpath /srv/backups\n", "pve1", "/srv/backups"],
+  ["dir: store\n\tpath /srv/backups\n", "pve2", "store@pve2"],
+])("a backup that %j lists on %s has the label %j, as it had from the log", (storage, id, place) => {
+  const archives = [{ guest: "100", volid: "store:backup/a", timeMs: 2000, bytes: 1 }];
+  const listings = [{ id, occasion: "", archives, skipped: [], unreadable: [] }];
+  const files = new Map([
+    ["/etc/pve/storage.cfg", storage],
+    [BACKUP_LISTINGS_STATE.path, JSON.stringify({ listings })],
+  ]);
+  const answers = new Map([["guests", { exitCode: 0, stdout: "guest 100 web\n" }]]);
+  const cluster = parseClusterFacts((path) => files.get(path));
+  expect(replicasOf(new Map([["pve1", { answers }]]), cluster).copies).toMatchObject([{ place, time: 2 }]);
 });
