@@ -10,6 +10,7 @@ import { BOTH, untilQuorate } from "../test/scenarios/replicas.ts";
 import { ThinVm } from "../test/scenarios/thin-vm.ts";
 
 const LOG = "/root/failback.log";
+const LVM = /\blvs\b|main\(\\&/;
 const entry = z.object({ time: z.string(), argv: z.array(z.string()), ms: z.number() });
 
 interface Run {
@@ -35,7 +36,7 @@ export async function benchFailback(): Promise<void> {
   }
 }
 
-export async function measureFailback(lab: Fixture, vm: ThinVm): Promise<void> {
+async function measureFailback(lab: Fixture, vm: ThinVm): Promise<void> {
   await lab.sh("pve1", "sync /var/lib/pve-cluster/config.db*");
   await crashHost(lab.plan, lab.host("pve1"));
   await waitForVotes(lab.plan, [lab.host("pve2")], { quorate: false, votes: 1 });
@@ -64,11 +65,15 @@ function report(log: string): void {
   if (!shutdown || !start) throw new Error("The log has no shutdown and start of the guest.");
   const between = runs.filter(({ fromMs, toMs }) => fromMs >= shutdown.toMs && toMs <= start.fromMs);
   const seconds = (ms: number) => `${(ms / 1000).toFixed(1)} s`;
-  for (const { command, fromMs, toMs } of between.filter((one) => one.toMs - one.fromMs > 300))
-    console.log(
-      `  at ${seconds(fromMs - shutdown.toMs)}, for ${seconds(toMs - fromMs)}: ${command.slice(-100)}`,
-    );
+  // Some run at the same time. The last sync is a unit of its own, so its commands are not in the log.
+  let [lvmMs, endMs] = [0, 0];
+  for (const { fromMs, toMs } of between.filter(({ command }) => LVM.test(command))) {
+    lvmMs += toMs - Math.max(fromMs, endMs);
+    endMs = toMs;
+  }
   console.log(`the shutdown     ${seconds(shutdown.toMs - shutdown.fromMs)}`);
-  console.log(`until the start  ${seconds(start.fromMs - shutdown.toMs)}, with ${between.length} commands`);
+  console.log(
+    `until the start  ${seconds(start.fromMs - shutdown.toMs)}, of which ${seconds(lvmMs)} in LVM and our scripts for it`,
+  );
   console.log(`the start        ${seconds(start.toMs - start.fromMs)}`);
 }
