@@ -20,6 +20,8 @@ export interface SimBackup {
 
 export interface ArchiveFile extends LargeFile, Omit<SimBackup, "volid" | "disks"> {
   readonly disks: readonly (readonly [key: string, writes: readonly string[]])[];
+  /** A power failure has taken its end. */
+  readonly isCutOff?: boolean;
 }
 
 export function folderOn(node: SimNode, storage: string): string | undefined {

@@ -10,5 +10,9 @@ own=${TARGET##*/}
 for left in "@ARCHIVES@"/vzdump-*.dat "@ARCHIVES@"/vzdump-*.tmp; do
   [ "${left##*/}" = "${own%%.*}.tmp" ] || rm -rf --one-file-system -- "$left"
 done
+# On ZFS and Btrfs, the copy of a container's files is here instead, under the ID of vzdump's process.
+for left in /var/tmp/vzdumptmp*_"$3"; do
+  [ "$left" = "/var/tmp/vzdumptmp${PPID}_$3" ] || rm -rf --one-file-system -- "$left"
+done
 
 exec @PROGRAM@ copy --before-backup "$3-$2"

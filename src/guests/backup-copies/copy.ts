@@ -16,7 +16,7 @@ import { ASSUMED_MBIT } from "../../model/transfers/decide.ts";
 import { needsRate } from "../../model/transfers/link.ts";
 import { expectedRate } from "../../model/uplinks.ts";
 import { type Archive, listArchives } from "../../storage/archives/archives.ts";
-import { copyArchive, discardCopy, isBasisFor } from "../../storage/archives/rsync.ts";
+import { assertIntact, copyArchive, discardCopy, isBasisFor } from "../../storage/archives/rsync.ts";
 import { isAtHome, updateCopy } from "./promises.ts";
 import { claimRoom, deleteArchive, readRoom } from "./room.ts";
 import type { Waiting } from "./waiting.ts";
@@ -84,6 +84,7 @@ async function transfer(
       await begin();
     });
   await ((await to.list(INCOMING_PATH)).includes(copy.guest) ? resume() : begin());
+  if (copy.sending !== archive.name) await assertIntact(from, archive);
   await updateCopy(cluster, copy, () => ({ to: to.name, sending: archive.name }));
 
   const isShort = async () => leastOf(await readRoom(cluster, to)) < 0;

@@ -14,6 +14,7 @@ import { routinely } from "../../host/unattended.ts";
 import { stopUnit } from "../../host/unit.ts";
 import { ARCHIVES_STAY, JOBS_CFG, withOwnJobs, withOwnStorage } from "../../model/backup-job.ts";
 import type { Cluster } from "../../model/cluster.ts";
+import { lacksArchiveVolume } from "../../model/disks/thin/archive-volume.ts";
 import type { Part, PartPlan, PartStep } from "../../model/parts/part.ts";
 import {
   backgroundStep,
@@ -82,7 +83,8 @@ export const backupCopiesPart: Part = {
     steps.push(...(await jobSteps(cluster, wanted)), ...(await discardSteps(cluster, node, wanted)));
     if (!isOn && hook !== undefined) steps.push(hookStep(undefined));
     const { waiting, unreadable } = await findWaiting(cluster, node);
-    const problems = problemsOf(node, planned, unreadable);
+    const isUsed = wanted.some(({ from, to }) => [from, to].includes(node));
+    const problems = problemsOf(node, planned, unreadable, isUsed && (await lacksArchiveVolume(here)));
     // A copy that waits for the timer's next run is nothing for `doctor` to report.
     return steps.length > 0
       ? { steps, problems }

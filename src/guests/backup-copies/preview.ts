@@ -1,14 +1,16 @@
 /** What the nightly backups will cost: time, space at both sites, traffic, and the guests' interruptions. It only reads. */
 
+import { dirname } from "node:path/posix";
 import { obstacleOf, reasonOf } from "../../errors.ts";
 import { formatGuests, listed, longTime, size } from "../../format.ts";
 import type { Step } from "../../host/step.ts";
 import type { Cluster } from "../../model/cluster.ts";
 import { leastOf, readDataBytes } from "../../model/disks/archive-room.ts";
-import { planArchiveVolume } from "../../model/disks/thin/archive-volume.ts";
+import { lacksArchiveVolume, planArchiveVolume } from "../../model/disks/thin/archive-volume.ts";
 import {
   ARCHIVES_PATH,
   type BackupCopy,
+  COPIES_PATH,
   COPIES_STORAGE,
   NO_BACKUP_TAG,
 } from "../../model/records/backup-copies.ts";
@@ -144,11 +146,13 @@ async function spaceOn(cluster: Cluster, name: string, sized: readonly Sized[]):
   if (!node)
     return { lines: [`!! ${need}, which does not answer, so its room is not known.`], volumeSteps: [] };
   const room = await readRoom(cluster, node);
-  const present = (await listArchives(node, ARCHIVES_PATH)).filter((one) =>
+  const isUnmounted = await lacksArchiveVolume(node);
+  const present = (isUnmounted ? [] : await listArchives(node, ARCHIVES_PATH)).filter((one) =>
     own.some(({ guest }) => guest.id === one.guest),
   );
-  const nowBytes = Math.max(0, leastOf(room) + totalBytes(present));
-  const volume = await planArchiveVolume(node, room.source);
+  const nowBytes = isUnmounted ? 0 : Math.max(0, leastOf(room) + totalBytes(present));
+  const around = await readRoom(cluster, node, dirname(COPIES_PATH));
+  const volume = await planArchiveVolume(node, room.source !== around.source);
   const isBetter =
     volume && (volume.isUnfinished || (needBytes > nowBytes && !room.pool && volume.roomBytes > nowBytes));
   const roomBytes = isBetter ? volume.roomBytes : nowBytes;

@@ -6,6 +6,7 @@ import type { Problem } from "../../model/problem.ts";
 import {
   type BackupCopy,
   COPIES_PATH,
+  COPIES_STORAGE,
   COPIES_UNIT,
   NO_BACKUP_TAG,
   STOP_TAG,
@@ -21,11 +22,14 @@ export function problemsOf(
   node: string,
   planned: readonly PlannedBackup[],
   unreadable: ReadonlyMap<string, string>,
+  lacksVolume: boolean,
 ): Problem[] {
+  const unlisted = [...unreadable.keys()].filter((id) => !lacksVolume || id !== COPIES_STORAGE);
   return [
+    ...(lacksVolume ? [unmountedProblem(node)] : []),
     ...planned.flatMap(({ copy }) => (copy ? obstacleProblems(copy) : [])),
     ...stopProblems(node, planned),
-    ...[...unreadable.keys()].map(
+    ...unlisted.map(
       (storage): Problem => ({
         ...{ id: "backup-copy-failed", level: "danger", members: [node] },
         what: `the backups in ${storage} cannot be listed on ${node}`,
@@ -34,6 +38,15 @@ export function problemsOf(
       }),
     ),
   ];
+}
+
+function unmountedProblem(node: string): Problem {
+  return {
+    ...{ id: "backup-copy-failed", level: "danger", members: [node] },
+    what: `the thin volume with the archives is not mounted on ${node}`,
+    why: "No backup is written there, and a failover does not find the ones that it has.",
+    fix: `Run tailmox setup, which mounts it. If its pool is gone for good, on ${node}: rm ${COPIES_PATH}/dump ${COPIES_PATH}/not-mounted`,
+  };
 }
 
 function obstacleProblems({ guest, from, obstacle }: BackupCopy): Problem[] {

@@ -3,10 +3,12 @@
 import { UserError } from "../../errors.ts";
 import { lastLines } from "../../format.ts";
 import type { Argv, Host } from "../../host/host.ts";
+import { declareReading } from "../../host/read-only.ts";
 import { commandFailed, type RunResult, runOrThrow } from "../../host/run.ts";
 import { unreached } from "../../host/ssh.ts";
 import { converse, watchTransfer } from "../pipe.ts";
 import type { Archive } from "./archives.ts";
+import checkScript from "./check-archive.sh" with { type: "text" };
 import receiveScript from "./receive-archive.sh" with { type: "text" };
 import sendScript from "./send-archive.sh" with { type: "text" };
 
@@ -59,6 +61,21 @@ export interface ArchiveCopy {
 
 /** For reading a whole archive, which may have hundreds of gigabytes on a hard disk. */
 const READ_MS = 6 * 3_600_000;
+
+const CHECK = declareReading(["sh", "-c", checkScript, "tailmox"] as const);
+
+/**
+ * vzdump does not flush an archive, so a power failure can leave half of one under its final name. Its copy would have
+ * the right digest, and replace the last good one. Throws E_COPY_FAILED.
+ */
+export async function assertIntact(host: Host, { name, path }: Archive): Promise<void> {
+  const damaged = (_: string, likely: string) =>
+    new UserError("E_COPY_FAILED", `${name} cannot be read to its end on ${host.name}`, {
+      likely,
+      fix: "make a new backup",
+    });
+  await runOrThrow(host, [...CHECK, path], damaged, { timeoutMs: READ_MS });
+}
 
 /**
  * Returns the bytes that it has sent, or undefined if `mustStop` has ended it. The copy appears in `folder` only when it

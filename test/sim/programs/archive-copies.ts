@@ -112,8 +112,14 @@ export const overrides: Record<string, Program> = {
   },
   "list-archives.sh"({ node, args: [folder = ""] }) {
     fileSystemOf(node, folder);
+    if (node.read(folder) !== undefined) throw new Exit(`${folder} is not a directory`);
     const names = node.list(folder).filter((name) => node.read(`${folder}/${name}`) !== undefined);
     return names.map((name) => `${readLarge(node, `${folder}/${name}`)?.bytes ?? 0} ${name}\n`).join("");
+  },
+  "check-archive.sh"({ node, args: [path = ""] }) {
+    const file = readLarge<ArchiveFile>(node, path);
+    if (!file || file.isCutOff) throw new Exit(`gzip: ${path}: unexpected end of file`);
+    return "";
   },
   sha256sum({ node, args: [, path = ""] }) {
     const file = path.includes("/vzdump-") ? readLarge<ArchiveFile>(node, path) : undefined;

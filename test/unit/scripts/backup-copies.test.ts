@@ -21,20 +21,32 @@ test("the hook asks tailmox only before a guest's backup, and passes on its refu
 
 test("the hook deletes what an interrupted backup has left, but not the directory of the present one", () => {
   const old = `${DUMP}/vzdump-lxc-100-2026_01_05-01_30_02`;
-  const kept = { [`${DUMP}/${BASE}.tmp/a`]: "", [`${old}.tar.gz`]: "", [`${old}.log`]: "" };
+  const kept = {
+    "var/tmp/vzdumptmp7_101/a": "",
+    [`${DUMP}/${BASE}.tmp/a`]: "",
+    [`${old}.tar.gz`]: "",
+    [`${old}.log`]: "",
+  };
   const { files } = hook("backup-start", {
     ...kept,
     [`${old}.tar.dat`]: "",
     [`${old}.tmp/etc/hostname`]: "",
+    "var/tmp/vzdumptmp7_100/etc/hostname": "",
   });
   expect(files).toEqual(kept);
 });
 
 const PATH = "var/lib/vz/tailmox-backups";
 const FSTAB = "/dev/pve/root / ext4 defaults 0 1";
-const mount = (programs: Record<string, string> = {}, files: Record<string, string> = {}) =>
+const BEFORE = {
+  "dev/pve/tailmox-backups": "",
+  "var/run/vzdump.lock": "",
+  "etc/fstab": FSTAB,
+  [`${PATH}/dump/archive`]: "data",
+};
+const mount = (programs: Record<string, string> = {}, files: Record<string, string> = BEFORE) =>
   runScript("model/disks/thin/mount-archives.sh", ["/dev/pve/tailmox-backups", `/${PATH}`], {
-    files: { "var/run/vzdump.lock": "", "etc/fstab": FSTAB, [`${PATH}/dump/archive`]: "data", ...files },
+    files,
     programs: {
       ...Object.fromEntries(
         ["flock", "mkfs.ext4", "mount", "umount", "rsync", "sync"].map((name) => [name, ""]),
@@ -53,9 +65,22 @@ test("the archives are copied onto a new volume before it takes their place, and
   expect(files["etc/fstab"]).toMatch(/tailmox-backups ext4 discard,nofail.* 0 0\n$/);
 });
 
+test("without the volume, a file is in the place of the archives' directory, which a later mount does not copy", () => {
+  const under = Object.entries(mount().files).filter(([name]) => name.startsWith(PATH));
+  expect(under.map(([name]) => name).sort()).toEqual([`${PATH}/dump`, `${PATH}/not-mounted`]);
+  const files = { ...Object.fromEntries(under), "var/run/vzdump.lock": "", "etc/fstab": FSTAB };
+  expect(runScript("storage/archives/list-archives.sh", [`/${PATH}/dump`], { files }).status).toBe(1);
+  const { status, calls } = mount({ blkid: "", lvchange: `mkdir -p /dev/pve; echo >"$3"` }, files);
+  expect([status, calls.map((call) => call.split(" ")[0]).join(" ")]).toEqual([
+    0,
+    "flock lvchange blkid mountpoint mountpoint mount umount sync mount",
+  ]);
+});
+
 test.each([
   ["a backup runs", { flock: "exit 1" }],
   ["the volume cannot be read", { blkid: "exit 4" }],
+  ["blkid takes an unreadable volume for empty", { head: "exit 1" }],
   ["the archives cannot be copied", { blkid: "", rsync: "exit 11" }],
 ])("nothing is formatted or deleted if %s", (_, programs) => {
   const { status, calls, files } = mount(programs);
@@ -64,7 +89,10 @@ test.each([
 });
 
 test("a second run only deletes what the first has left", () => {
-  const { calls, files } = mount({ blkid: "", mountpoint: "" }, { [`${PATH}.old/dump/archive`]: "data" });
+  const { calls, files } = mount(
+    { blkid: "", mountpoint: "" },
+    { ...BEFORE, [`${PATH}.old/dump/archive`]: "data" },
+  );
   expect(calls.map((call) => call.split(" ")[0])).toEqual(["flock", "blkid", "mountpoint"]);
   expect(Object.keys(files).filter((name) => name.startsWith(PATH))).toEqual([`${PATH}/dump/archive`]);
 });

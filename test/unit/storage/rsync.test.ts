@@ -23,7 +23,7 @@ import { noJournal } from "../../../src/host/log.ts";
 import { run } from "../../../src/host/run.ts";
 import { spawn } from "../../../src/host/spawn.ts";
 import { listArchives } from "../../../src/storage/archives/archives.ts";
-import { type ArchiveCopy, copyArchive } from "../../../src/storage/archives/rsync.ts";
+import { type ArchiveCopy, assertIntact, copyArchive } from "../../../src/storage/archives/rsync.ts";
 import { paced } from "../../../src/storage/pipe.ts";
 
 const withRsync = await ensureRsync();
@@ -183,4 +183,15 @@ test("only complete archives are listed, with their protection", async () => {
     { name: MONDAY, guest: "100", format: "tar.gz", isProtected: true },
     { name: TUESDAY, bytes: tuesday.length, isProtected: false },
   ]);
+});
+
+test("an archive that is empty or lacks its end is not intact", async () => {
+  const check = async (bytes: Uint8Array) => {
+    writeFileSync(join(home(), TUESDAY), bytes);
+    for (const archive of await listArchives(from, home())) await assertIntact(from, archive);
+  };
+  const whole = Bun.gzipSync(monday.subarray(0, MB));
+  await check(whole);
+  for (const length of [0, MB / 2])
+    await expect(check(whole.subarray(0, length))).rejects.toMatchObject({ code: "E_COPY_FAILED" });
 });

@@ -4,7 +4,7 @@
  */
 
 import { UserError } from "../../../errors.ts";
-import type { Host } from "../../../host/host.ts";
+import type { Host, Reader } from "../../../host/host.ts";
 import { runOrThrow } from "../../../host/run.ts";
 import type { Step } from "../../../host/step.ts";
 import { isThere } from "../../../pve/backups.ts";
@@ -27,13 +27,20 @@ interface ArchiveVolume {
   readonly step: Step;
 }
 
-/** `source` is the device that has the archives now. Returns undefined if that is the volume, or if there is no pool for one. */
-export async function planArchiveVolume(node: Host, source: string): Promise<ArchiveVolume | undefined> {
+/** Whether the archives have been moved to the volume, and the directory under it shows. */
+export async function lacksArchiveVolume(node: Reader): Promise<boolean> {
+  return (await node.list(COPIES_PATH)).includes("not-mounted");
+}
+
+/** Returns undefined if the volume or a disk of the owner is mounted on the directory, or if there is no pool for one. */
+export async function planArchiveVolume(
+  node: Host,
+  isMountPoint: boolean,
+): Promise<ArchiveVolume | undefined> {
   const { pools, volumes } = await readThin(node);
   const lv = [...volumes.values()].find(({ name }) => name === NAME);
   if (lv && !lv.tags.includes(NAME)) return undefined;
-  if (lv && source.endsWith(NAME.replace("-", "--")) && !(await isThere(node, `${COPIES_PATH}.old`)))
-    return undefined;
+  if (isMountPoint && !(lv && (await isThere(node, `${COPIES_PATH}.old`)))) return undefined;
   const roomIn = (pool: ThinPool) => roomFor(asPool(pool), "backup");
   const [pool] = [...pools.values()]
     .filter(({ vg, name, health }) => health === "ok" && (!lv || (lv.vg === vg && lv.pool === name)))

@@ -7,7 +7,9 @@ device=$1 path=$2
 exec 9>>/var/run/vzdump.lock
 flock -n 9 || { echo "a backup is running" >&2; exit 1; }
 
-# Only the status 2 says that the volume is empty.
+[ -e "$device" ] || lvchange --activate y "$device"
+# Only the status 2 says that the volume is empty, but blkid also gives it for one that it cannot read.
+head -c 1048576 "$device" >/dev/null
 status=0
 blkid -p "$device" >/dev/null || status=$?
 case $status in
@@ -17,14 +19,16 @@ case $status in
 esac
 
 if ! mountpoint -q "$path"; then
-  mkdir -p "$path/dump" "$path.new"
+  mkdir -p "$path" "$path.new"
   mountpoint -q "$path.new" || mount -o discard "$device" "$path.new"
-  rsync --archive --inplace "$path/dump/" "$path.new/dump/"
+  [ ! -d "$path/dump" ] || rsync --archive --inplace "$path/dump/" "$path.new/dump/"
   umount "$path.new"
-  rmdir "$path.new"
+  # These lie under the volume. Without it, a file is where Proxmox needs a directory, so it takes the storage for
+  # inactive, and nothing writes archives into the root file system, where the next mount would hide them.
+  for name in dump not-mounted; do echo "$device is not mounted. See: tailmox help backups" >"$path.new/$name"; done
   rm -rf "$path.old"
   mv -T "$path" "$path.old"
-  mkdir -p "$path"
+  mv -T "$path.new" "$path"
   if ! grep -q "^${device}[[:space:]]" /etc/fstab; then
     # The node boots without it too. LVM may check a large pool for minutes before it activates the volume.
     printf '\n# Added by tailmox. See: tailmox help backups\n%s %s ext4 %s 0 0\n' "$device" "$path" \

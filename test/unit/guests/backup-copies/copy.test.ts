@@ -4,7 +4,9 @@ import { expect, test } from "bun:test";
 import { ARCHIVES_PATH, COPIES_UNIT, INCOMING_PATH } from "../../../../src/model/records/backup-copies.ts";
 import { rateOf } from "../../../../src/model/transfers/decide.ts";
 import { copyBackups } from "../../../../src/services/backup-copies.ts";
+import type { ArchiveFile } from "../../../sim/archives.ts";
 import { failEachCommand } from "../../../sim/fail-each.ts";
+import { readLarge, writeLarge } from "../../../sim/large-files.ts";
 import { damagedCopies, rsyncTraffic } from "../../../sim/programs/archive-copies.ts";
 import { runJobNow } from "../../../sim/programs/archive-jobs.ts";
 import { editConfig } from "../../../sim/programs/guest-tasks.ts";
@@ -155,6 +157,21 @@ test("a damaged copy never replaces the previous one, and is reported if that go
     damagedCopies.delete(sim);
     await copyNow(sim);
     expectCopied(sim, second);
+  }));
+
+test("an archive that a power failure has cut off is not copied, and the next one is", () =>
+  simulate(PAIR, async (sim) => {
+    const [first] = await secondNight(sim);
+    const [home, path] = [sim.node("pve1"), `${ARCHIVES_PATH}/${copiesOn(sim, "pve1")[0]}`];
+    const file = readLarge<ArchiveFile>(home, path);
+    writeLarge<ArchiveFile>(home, path, file && { ...file, isCutOff: true });
+    await copyNow(sim);
+    expect(lastWritesOn(sim, "pve2")).toEqual([first]);
+    expect(promisesIn(sim)[0]?.obstacle?.reason).toContain("cannot be read to its end");
+    const [third = ""] = sim.write("100");
+    await backUpNow(sim);
+    await copyNow(sim);
+    expectCopied(sim, third);
   }));
 
 test("a copy that the owner has protected stays", () =>

@@ -1,7 +1,8 @@
 /** Neither archives nor vzdump's temporary files fill a file system or a pool. The simulated archives do not compress. */
 
 import { expect, test } from "bun:test";
-import { INCOMING_PATH } from "../../../../src/model/records/backup-copies.ts";
+import { COPIES_PATH, INCOMING_PATH } from "../../../../src/model/records/backup-copies.ts";
+import { removeLarge } from "../../../sim/large-files.ts";
 import { zfsFillOf } from "../../../sim/pool-space.ts";
 import { rsyncTraffic } from "../../../sim/programs/archive-copies.ts";
 import { type Simulator, simulate } from "../../../sim/simulator.ts";
@@ -22,6 +23,7 @@ import {
   rootPeakOf,
   setUpBackups,
   switchCopies,
+  thinOn,
   ZFS_AWAY,
 } from "./pair.ts";
 
@@ -116,6 +118,37 @@ test("a guest that could not be renewed at the other site is not copied, and set
     expect([lastWritesOn(sim, "pve2"), lastWritesOn(sim, "pve2", "101")]).toEqual([large, small]);
     expect(await problemsIn(sim)).toMatchObject([{ id: "backup-copy-no-room", guest: "100" }]);
     expect(sim.node("pve2").recordOf("pve/data").peak).toBeLessThan(0.9);
+  }));
+
+test("while the thin volume is not mounted, nothing is copied there, and setup mounts it again", () =>
+  simulate(PAIR, async (sim) => {
+    await loadPair(sim, { guests });
+    await setUpBackups(sim);
+    const away = sim.node("pve2");
+    removeLarge(away, COPIES_PATH);
+    away.write("/etc/fstab", "");
+    for (const name of ["dump", "not-mounted"]) away.write(`${COPIES_PATH}/${name}`, "it is not mounted");
+    await passNight(sim);
+    expect(idsOn(sim, "pve2")).toEqual([]);
+    expect((await problemsIn(sim)).map(({ what }) => what)).toContain(
+      "the thin volume with the archives is not mounted on pve2",
+    );
+    await setUpBackups(sim);
+    await copyNow(sim);
+    expect([idsOn(sim, "pve2"), await problemsIn(sim)]).toEqual([["100", "101"], []]);
+  }));
+
+test("setup creates no thin volume for a directory on which the owner has mounted a disk", () =>
+  simulate(PAIR, async (sim) => {
+    await loadPair(sim, {
+      storages: `dir: tailmox-backups\n\tpath ${COPIES_PATH}\n\tcontent backup\n\n${LOCAL}${thinOn("pve2")}`,
+      guests,
+      away: { local: [94, 4], "local-lvm": [794], "tailmox-backups": [30] },
+    });
+    sim.node("pve2").write(`${COPIES_PATH}/lost+found`, "");
+    await setUpBackups(sim);
+    expect(sim.output.join()).toContain("The archives may not all fit on pve2");
+    expect(sim.output.join()).not.toContain("thin volume");
   }));
 
 test("on ZFS, the limit is that of the whole pool", () =>
