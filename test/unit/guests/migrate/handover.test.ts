@@ -129,7 +129,12 @@ test("a stopped guest can be started after a kill at any change, and a second ru
 }, 600_000);
 
 for (const node of ["pve1", "pve2"])
-  for (const command of [/lvrename .*tmxnew_vm-100-disk-1/, REASSIGNMENT, /start 100/, /lvremove -f pve\/vm-100/])
+  for (const command of [
+    /lvrename .*tmxnew_vm-100-disk-1/,
+    REASSIGNMENT,
+    /start 100/,
+    /lvremove -f pve\/vm-100/,
+  ])
     scenario(
       `a second run finishes after ${node} has lost its power at ${command}`,
       TWO_DISKS,
