@@ -6,6 +6,8 @@ import { isShortRun, shortened } from "../../slice.ts";
 /** The seeds are fixed, so that a change fails only for its own faults. `npm run histories` plays others. */
 const ALL = [
   ...seedsFrom(1, 400),
+  // Few histories end in a split that `recover --keep` has to resolve. These do.
+  ...[443, 537, 647, 727, 796, 893],
   ...seedsFrom(FIRST_WITH_PRIMARY + 1, FIRST_WITH_PRIMARY + 30),
   ...[POINTS, TASKS, REPAIRED].flatMap(({ first, every }) =>
     seedsFrom(0, 49).map((index) => first + index * every),
