@@ -38,6 +38,8 @@ export interface DefaultHosts {
   readonly webhook: string;
 }
 
+const ADD_ZFS = "pvesm add zfspool local-zfs --pool rpool/data --sparse 1 --content images,rootdir";
+
 const CONTAINER = `${CONTAINER_TEMPLATE}
 pct create 100 /tmp/template.tar.gz --hostname files --ostype unmanaged --arch amd64 --memory 64 --onboot 1 \\
   --rootfs local-lvm:0.03125 --mp0 local-lvm:0.03125,mp=/data,backup=1 --net0 name=eth0,bridge=vmbr0
@@ -55,14 +57,16 @@ until dd if=$data bs=1M skip=24 count=1 iflag=direct | grep -qa 1; do sleep 3; d
 
 /**
  * `guests` has a script for each host. By default, guest 100 is a container on the first host, and a VM on the second.
- * The lab keeps running until it is closed.
+ * With `secondHas` "zfs", the second host was installed on ZFS, and has no thin pool. The lab keeps running until it is closed.
  */
 export async function prepareDefaultHosts(
   name: string,
   roots: readonly string[] = [],
   guests: Readonly<Record<(typeof HOSTS)[number], string>> = { first: CONTAINER, second: VM },
+  secondHas: "lvm" | "zfs" = "lvm",
 ): Promise<DefaultHosts> {
   const common = { hostname: "pve", release: "pve9", tailscale: true, lvm: true };
+  const disks = secondHas === "zfs" ? { lvm: false, zfs: true, realZvols: true } : {};
   const written = {
     name,
     summary: "two default installations",
@@ -74,7 +78,7 @@ export async function prepareDefaultHosts(
     ],
     hosts: [
       { ...common, name: "first", site: "home" },
-      { ...common, name: "second", site: "parents" },
+      { ...common, ...disks, name: "second", site: "parents" },
       { name: "hooks", site: "rented", release: "pve9", plain: true },
     ],
   };
@@ -84,7 +88,9 @@ export async function prepareDefaultHosts(
   try {
     const key = await createAuthKey(lab.plan, { tags: [] });
     const prepare = async (host: (typeof HOSTS)[number]) => {
-      await until(lab, host, "pvesh get /version && pvesm status | grep 'local-lvm.* active'");
+      await until(lab, host, "pvesh get /version");
+      if (lab.host(host).zfs) await until(lab, host, ADD_ZFS);
+      await until(lab, host, "pvesm status | grep 'local-.* active'");
       await writeHostFile(lab.plan, lab.host(host), "/root/user.key", key, 0o600);
       await lab.sh(
         host,
