@@ -29,7 +29,10 @@ const HELPERS = `disk() { pvesm path $(sed -n "/^$1:/ { s/.* \\([^,]*\\).*/\\1/p
 root() { echo /proc/$(lxc-info -Hp ${CONTAINER})/root; }
 inside() { lxc-attach ${CONTAINER} -- /bin/sh -c "$1"; }`;
 
-/** The tmpfs stands for a root file system that is too small for the archives. */
+/**
+ * The tmpfs stands for a root file system that is too small for the archives. The container is a plain directory, because
+ * the hosts of a lab have no loop devices for an image.
+ */
 const HOME = `${HELPERS}
 mount -t tmpfs -o size=40M,mode=755 small /var/lib/vz
 mkdir -p /srv/data; pvesm add dir data --path /srv/data --content rootdir,images
@@ -40,7 +43,7 @@ dd if=/tmp/image of=$(disk virtio0) bs=1M conv=sparse,fsync
 qm start ${VM}
 ${CONTAINER_TEMPLATE}
 pct create ${CONTAINER} /tmp/template.tar.gz --hostname files --ostype unmanaged --arch amd64 --memory 64 \\
-  --onboot 1 --unprivileged 1 --rootfs data:0.03125 --mp0 data:0.03125,mp=/data,backup=1
+  --onboot 1 --unprivileged 1 --rootfs data:0 --mp0 data:0,mp=/data,backup=1
 pct start ${CONTAINER}`;
 
 export function prepareHosts(): Promise<DefaultHosts> {
@@ -147,7 +150,7 @@ async function secondNight(hosts: DefaultHosts): Promise<void> {
   await sh(
     hosts,
     "second",
-    `part() { cat ${INCOMING_PATH}/${VM}/parts/.archive.* 2>/dev/null | wc -c; }
+    `part() { cat ${INCOMING_PATH}/${VM}/parts/* 2>/dev/null | wc -c; }
     until [ "$(part)" -gt 0 ]; do sleep 0.5; done; sleep 12`,
   );
   await sh(hosts, "first", `systemctl kill --signal KILL ${COPIES_UNIT}`);

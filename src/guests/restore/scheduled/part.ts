@@ -10,6 +10,7 @@ import { clock } from "../../../host/clock.ts";
 import { mapPerNode } from "../../../host/limit.ts";
 import { isUnitBusy } from "../../../host/unit.ts";
 import type { Cluster } from "../../../model/cluster.ts";
+import { readClusterFacts } from "../../../model/guests/cluster-facts.ts";
 import type { Part, PartContext } from "../../../model/parts/part.ts";
 import { backgroundStep, nodeObstacle, type ScheduledUnit } from "../../../model/parts/runner.ts";
 import type { Problem } from "../../../model/problem.ts";
@@ -28,7 +29,7 @@ import { NO_POINTS_TAG } from "../../../pve/guests/snapshots.ts";
 import { type Duties, readDuties, retentionIn } from "./duties.ts";
 import { wantsPoints, whyNoPoints } from "./eligible.ts";
 import { describeExpired, listExpired } from "./expiry.ts";
-import { readGuests } from "./guests.ts";
+import { type PointGuest, readGuests } from "./guests.ts";
 import { LENGTHS, surplusOf } from "./retention.ts";
 import { adviceOn, problemOf, readSpaceDuty } from "./troubles.ts";
 
@@ -50,11 +51,15 @@ export const restorePointsPart: Part = {
     const duties = await readDuties(cluster, node, settings);
     const { retention, runs, troubles, damaged, due, untidy, expired } = duties;
     const advised = await withoutInitialSyncs(cluster, duties.guests);
+    const { backupCopies } = await readClusterFacts(cluster.here);
+    // The advice for a guest that cannot have points is a backup job, which such a guest has.
+    const isBackedUp = (guest: PointGuest) =>
+      whyNoPoints(guest) !== undefined && backupCopies.some((copy) => copy.guest === guest.id);
     const space = await readSpaceDuty(cluster, node, duties.guests, retention);
     const problems = [
       ...space.problems,
       ...[...troubles, ...(await heldUp(cluster, duties))].map((one) => problemOf(node, one, retention)),
-      ...advised.flatMap((guest) => adviceOn(guest, retention, true)),
+      ...advised.flatMap((guest) => adviceOn(guest, isBackedUp(guest) ? undefined : retention, true)),
     ].flatMap((one) => one ?? []);
     const hasWork = untidy.length + damaged.length + due.length + expired.length > 0 || space.hasWork;
     // This throws for a value that cannot be read, which is not the same as "off".

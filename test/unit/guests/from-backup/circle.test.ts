@@ -36,7 +36,7 @@ async function statusOf(sim: Simulator) {
       verdict,
       sim.seconds - (time ?? 0) < 7_200,
     ]),
-    findings: cluster?.findings.map(({ id }) => id).filter((id) => /backup|guest|test/.test(id)),
+    findings: cluster?.findings.map(({ id }) => id).filter((id) => /backup|guest|test|point/.test(id)),
   };
 }
 
