@@ -3,6 +3,7 @@
 import { UserError } from "../errors.ts";
 import {
   editSections,
+  listOf,
   parseSections,
   putSections,
   type Section,
@@ -29,6 +30,11 @@ export function isOwnJob(job: Section): boolean {
   return (
     job.type === "vzdump" && JOBS.some(({ id }) => id === job.id) && setting(job, "script") === BACKUP_HOOK
   );
+}
+
+/** The VMIDs in tailmox's jobs. */
+export function guestsOfOwnJobs(text: string): string[] {
+  return parseSections(text).flatMap((job) => (isOwnJob(job) ? listOf(setting(job, "vmid")) : []));
 }
 
 /** The schedule of the job for such a guest, which the owner may have changed. */

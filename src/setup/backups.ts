@@ -35,7 +35,7 @@ export const backupsStage: Stage = {
     const lacking = needingBackup.filter(isUnprotected);
     const lost = `${formatGuests(idsOf(lacking))} would be lost with ${homesOf(lacking)}`;
     if (await hasOffer(setup, facts, copied))
-      return { state: "missing", detail: lacking.length > 0 ? lost : "the archives need more room" };
+      return { state: "missing", detail: lacking.length > 0 ? lost : "the archives need a thin volume" };
     if (lacking.length === 0)
       return { state: "done", detail: `a failover restores ${formatGuests(idsOf(needingBackup))}` };
     if (!lacking.every((one) => isAmong(copied, one))) return { state: "missing", detail: lost };

@@ -4,6 +4,7 @@ import { expect } from "bun:test";
 import { waitForVotes } from "../../lab/flows/cut-and-return.ts";
 import { bootHost } from "../../lab/machines/boot.ts";
 import { crashHost } from "../../lab/machines/power.ts";
+import { loginServer } from "../../lab/tailnet/login-server.ts";
 import { parseState } from "../../src/host/state-file.ts";
 import { ATTEMPTS_STATE } from "../../src/model/records/attempts.ts";
 import {
@@ -123,8 +124,8 @@ async function finishCopies(hosts: DefaultHosts) {
   return parseState(BACKUP_COPIES_STATE, record)?.backupCopies.map(({ last }) => last) ?? [];
 }
 
-async function listed(hosts: DefaultHosts): Promise<string[]> {
-  return (await sh(hosts, "second", `pvesm list ${COPIES_STORAGE}`)).match(/vzdump-\S+/g) ?? [];
+async function listed(hosts: DefaultHosts, host = "second"): Promise<string[]> {
+  return (await sh(hosts, host, `pvesm list ${COPIES_STORAGE}`)).match(/vzdump-\S+/g) ?? [];
 }
 
 async function setUp(hosts: DefaultHosts): Promise<void> {
@@ -189,6 +190,25 @@ async function failBack(hosts: DefaultHosts): Promise<void> {
   expect(await sh(hosts, "first", "cat /etc/pve/storage.cfg")).not.toContain("transit");
 }
 
+/** A host of the lab mounts nothing at boot, and the directory under the volume has gone with the tmpfs. */
+async function remount(hosts: DefaultHosts): Promise<void> {
+  const setup = "tailmox setup --yes --skip guest-network test-failover";
+  const server = `--login-server ${loginServer(hosts.lab.plan)}`;
+  await show(hosts, "first", `${setup} ${server}`);
+  await sh(hosts, "first", `umount ${COPIES_PATH}`);
+  const without = await show(
+    hosts,
+    "first",
+    "pvesm status; systemctl start tailmox-config.service; tailmox doctor || true",
+  );
+  expect(without).toMatch(/tailmox-backups +dir +inactive/);
+  expect(without).toContain("is not mounted on pve");
+  await show(hosts, "first", `${setup} ${server}`);
+  expect(await listed(hosts, "first")).toHaveLength(2);
+  // The job has kept its changed time through both moves of its guests.
+  expect(await sh(hosts, "first", "cat /etc/pve/jobs.cfg")).toMatch(/schedule (?!01:30)/);
+}
+
 async function switchOff(hosts: DefaultHosts): Promise<void> {
   await show(hosts, "first", "tailmox config set backup-copies off --yes");
   expect(await sh(hosts, "first", "cat /etc/pve/jobs.cfg")).not.toContain("tailmox");
@@ -202,5 +222,6 @@ export const STEPS: readonly (readonly [string, (hosts: DefaultHosts) => Promise
   ["the second night's copy is killed, resumes, and sends only the difference", secondNight],
   ["after a power cut, both guests start on ZFS with the data of the second night", failOver],
   ["the failback brings them to their former storages, with what they wrote", failBack],
+  ["without its volume the storage is inactive, and setup mounts it again", remount],
   ["switching the setting off removes the job, and keeps the archives", switchOff],
 ];

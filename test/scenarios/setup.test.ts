@@ -92,7 +92,7 @@ describeLab("tailmox setup without a terminal, with Headscale's API and without 
 
     expect(exitCode).toBe(0);
     expect(text).toContain("Not protected by a replica: guest 110 of pve1");
-    expect(text).toContain("A new Proxmox job backs up guest 110");
+    expect(text).toContain("A Proxmox job of tailmox backs up guest 110");
     expect(await lab.sh("witness", "cat /root/told")).toContain("Test of the tailmox monitor on pve2");
     expect(await lab.sh("witness", "ls /run /var/lib")).not.toContain("tailmox");
     expect(await statesOn("pve1")).toMatchObject({

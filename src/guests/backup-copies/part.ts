@@ -12,7 +12,13 @@ import { PROGRAM } from "../../host/programs.ts";
 import { fillIn } from "../../host/script.ts";
 import { routinely } from "../../host/unattended.ts";
 import { stopUnit } from "../../host/unit.ts";
-import { ARCHIVES_STAY, JOBS_CFG, withOwnJobs, withOwnStorage } from "../../model/backup-job.ts";
+import {
+  ARCHIVES_STAY,
+  guestsOfOwnJobs,
+  JOBS_CFG,
+  withOwnJobs,
+  withOwnStorage,
+} from "../../model/backup-job.ts";
 import type { Cluster } from "../../model/cluster.ts";
 import { lacksArchiveVolume } from "../../model/disks/thin/archive-volume.ts";
 import type { Part, PartPlan, PartStep } from "../../model/parts/part.ts";
@@ -80,7 +86,8 @@ export const backupCopiesPart: Part = {
         ...(await editStep(cluster, STORAGE_CFG, `add the storage ${COPIES_STORAGE}`, withOwnStorage)),
       );
     if (!Bun.deepEquals(byGuest(wanted), byGuest(stored))) steps.push(recordStep(cluster, own, isOthers));
-    steps.push(...(await jobSteps(cluster, wanted)), ...(await discardSteps(cluster, node, wanted)));
+    const inJobs = isOn ? [...wanted, ...(await justMoved(cluster, wanted))] : [];
+    steps.push(...(await jobSteps(cluster, inJobs)), ...(await discardSteps(cluster, node, wanted)));
     if (!isOn && hook !== undefined) steps.push(hookStep(undefined));
     const { waiting, unreadable } = await findWaiting(cluster, node);
     const isUsed = wanted.some(({ from, to }) => [from, to].includes(node));
@@ -91,6 +98,18 @@ export const backupCopiesPart: Part = {
       : { steps: await startSteps(cluster, waiting), problems, isBookkeeping: true };
   },
 };
+
+/**
+ * A guest stays in its job until its new node has made a promise of its own. If all guests move, as in a failback, the job
+ * would otherwise be deleted, and come back without the owner's changes.
+ */
+async function justMoved(cluster: Cluster, wanted: readonly BackupCopy[]): Promise<BackupCopy[]> {
+  const ids = guestsOfOwnJobs((await readPveFile(cluster.here, JOBS_CFG)) ?? "").filter(
+    (id) => !wanted.some(({ guest }) => guest === id),
+  );
+  const planned = ids.length > 0 ? await planBackups(cluster) : [];
+  return planned.flatMap(({ guest, copy }) => (copy && ids.includes(guest.id) ? copy : []));
+}
 
 function byGuest(copies: readonly BackupCopy[]): BackupCopy[] {
   return copies.toSorted((a, b) => Number(a.guest) - Number(b.guest));

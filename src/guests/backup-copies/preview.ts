@@ -97,7 +97,7 @@ function jobLines(sized: readonly Sized[]): string[] {
   return [
     ...[...Map.groupBy(ours, ({ copy }) => copy.schedule)].map(
       ([schedule, own]) =>
-        `A new Proxmox job backs up ${named(own)} at ${schedule} to the storage ${COPIES_STORAGE}. That takes about ${longTime(sum(own) / BACKUP_BYTES_PER_MS)}.`,
+        `A Proxmox job of tailmox backs up ${named(own)} at ${schedule} to the storage ${COPIES_STORAGE}. That takes about ${longTime(sum(own) / BACKUP_BYTES_PER_MS)}.`,
     ),
     ...Object.entries(INTERRUPTIONS).flatMap(([mode, sentence]) => {
       const own = ours.filter(({ plan }) => plan.step === "back-up" && plan.mode === mode);

@@ -340,6 +340,8 @@ function viaDirectory({ config, guest, target }: Route, volumes: readonly GuestV
 /** The configuration has no size for an unused disk or for saved memory. */
 export function formatFullCopy({ volumes, expectedMs }: FullCopy): string {
   const unsized = volumes.flatMap((one) => (sizeOf(one) > 0 || one.isCdrom ? [] : one.slot));
+  if (bytesIn(volumes) === 0 && unsized.length > 0)
+    return `Proxmox copies ${unsized.join(", ")}, whose size is not known`;
   const more = unsized.length > 0 ? `, and also ${unsized.join(", ")}` : "";
   return `Proxmox copies up to ${size(bytesIn(volumes))} (${longTime(expectedMs)})${more}`;
 }

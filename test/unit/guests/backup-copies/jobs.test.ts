@@ -153,6 +153,25 @@ test("the job follows the guests, and keeps what the owner has changed in it and
     expect([pve1.read(JOBS)?.trimEnd(), promisesIn(sim)]).toEqual([mine.trimEnd(), []]);
   }));
 
+test.each([
+  ["pve1", "pve2"],
+  ["pve2", "pve1"],
+])("the job keeps the owner's schedule when its only guest moves from %s to %s", (from, to) =>
+  simulate(PAIR, async (sim) => {
+    await loadPair(sim, { guests: {} });
+    const [pve1, pathOn] = [sim.node("pve1"), (node: string) => `/etc/pve/nodes/${node}/lxc/200.conf`];
+    const config = "rootfs: local:200/vm-200-disk-0.raw,size=1G\n";
+    await sim.addGuest("200", { on: from, kind: "ct", disks: [], config });
+    await switchCopies(sim, "on");
+    pve1.write(JOBS, pve1.read(JOBS)?.replace("01:30", "04:15"));
+    pve1.write(pathOn(from), undefined);
+    pve1.write(pathOn(to), config);
+    await sim.applySettings();
+    expect(jobsIn(sim)["tailmox-backups"]).toMatchObject({ vmid: "200", schedule: "04:15" });
+    expect(promisesIn(sim)).toMatchObject([{ from: to, to: from }]);
+  }),
+);
+
 test("when everything matches, the timer writes nothing", () =>
   simulate(PAIR, async (sim) => {
     await loadPair(sim);
