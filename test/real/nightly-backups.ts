@@ -45,7 +45,8 @@ qm start ${VM}
 ${CONTAINER_TEMPLATE}
 pct create ${CONTAINER} /tmp/template.tar.gz --hostname files --ostype unmanaged --arch amd64 --memory 64 \\
   --onboot 1 --unprivileged 1 --rootfs data:0 --mp0 data:0,mp=/data,backup=1
-pct start ${CONTAINER}`;
+# Without lxc-monitord, pct may look for the container before it has started.
+pct start ${CONTAINER} || lxc-wait --name ${CONTAINER} --state RUNNING --timeout 30`;
 
 export function prepareHosts(): Promise<DefaultHosts> {
   return prepareDefaultHosts("nightly-backups", [], { first: HOME, second: "true" }, "zfs");
