@@ -73,7 +73,7 @@ test("without the volume, a file is in the place of the archives' directory, whi
   const { status, calls } = mount({ blkid: "", lvchange: `mkdir -p /dev/pve; echo >"$3"` }, files);
   expect([status, calls.map((call) => call.split(" ")[0]).join(" ")]).toEqual([
     0,
-    "flock lvchange blkid mountpoint mountpoint mount umount sync mount",
+    "flock lvchange blkid mountpoint mountpoint mountpoint mount umount sync mount",
   ]);
 });
 
@@ -86,6 +86,17 @@ test.each([
   const { status, calls, files } = mount(programs);
   expect([status === 0, calls.join().includes("mkfs")]).toEqual([false, false]);
   expect([files[`${PATH}/dump/archive`], files["etc/fstab"]]).toEqual(["data", FSTAB]);
+});
+
+test("a file of the owner beside the archives stops the move, and stays", () => {
+  const iso = `${PATH}/template/iso/debian.iso`;
+  const { status, calls, files } = mount({}, { ...BEFORE, [iso]: "image" });
+  expect([status, calls.join().includes("rsync"), files[iso], files["etc/fstab"]]).toEqual([
+    1,
+    false,
+    "image",
+    FSTAB,
+  ]);
 });
 
 test("a second run only deletes what the first has left", () => {

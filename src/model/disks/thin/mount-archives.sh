@@ -20,13 +20,18 @@ esac
 
 if ! mountpoint -q "$path"; then
   mkdir -p "$path" "$path.new"
+  # Only the archives move, and the rest is deleted below. The owner may have given the storage other content, or a mount.
+  other=$(find "$path" -mindepth 1 \( -path "$path/dump" -o -path "$path/incoming" -o -path "$path/not-mounted" \) -prune \
+    -o ! -type d -print -quit)
+  if [ -z "$other" ] && mountpoint -q "$path/dump"; then other=$path/dump; fi
+  [ -z "$other" ] || { echo "$other is not tailmox's. Move it out of $path first" >&2; exit 1; }
   mountpoint -q "$path.new" || mount -o discard "$device" "$path.new"
   [ ! -d "$path/dump" ] || rsync --archive --inplace "$path/dump/" "$path.new/dump/"
   umount "$path.new"
   # These lie under the volume. Without it, a file is where Proxmox needs a directory, so it takes the storage for
   # inactive, and nothing writes archives into the root file system, where the next mount would hide them.
   for name in dump not-mounted; do echo "$device is not mounted. See: tailmox help backups" >"$path.new/$name"; done
-  rm -rf "$path.old"
+  rm -rf --one-file-system "$path.old"
   mv -T "$path" "$path.old"
   mv -T "$path.new" "$path"
   if ! grep -q "^${device}[[:space:]]" /etc/fstab; then
@@ -37,4 +42,4 @@ if ! mountpoint -q "$path"; then
   fi
   mount "$path"
 fi
-rm -rf "$path.old"
+rm -rf --one-file-system "$path.old"
