@@ -28,6 +28,7 @@ for (const kind of ["vm", "ct"] as const)
     before(sim, /shutdown 100/, () => writes.push(...sim.write("100")));
     await migrate(sim);
     expectOrder(sim, /volumes.pl send/, /shutdown 100/, PROMOTION, REASSIGNMENT, /start 100/);
+    expectOrder(sim, REASSIGNMENT, /^pve1: sync --file-system/, /start 100/);
     expectOrder(sim, /start 100/, /^pve1: .*lvremove -f pve\/vm-100/);
     await expectSettled(sim, "pve2", "pve1", writes);
     await migrate(sim, { target: "pve1" });
