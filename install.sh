@@ -1,8 +1,8 @@
 #!/bin/sh
-# Installs tailmox on this host, or updates it (docs/install.md).
+# Installs tailmox on this host, or updates it (docs/howto/install.md).
 set -eu
 
-# The project's public identity. It is filled in here and nowhere else (docs/releasing.md).
+# The project's public identity. It is filled in here and nowhere else (docs/dev/releasing.md).
 url=''        # where the newest release and its apt repository are served
 key=''        # the public key that releases are signed with: ssh-ed25519 AAAA...
 # shellcheck disable=SC2034 # scripts/release.ts reads it.
@@ -40,7 +40,7 @@ main() {
   [ "$clone$key" ] ||
     stop "Set the public key that the release is signed with: TAILMOX_KEY='ssh-ed25519 AAAA...' sh install.sh $from"
   [ "$(id -u)" = 0 ] || stop "Only root can install packages"
-  command -v apt-get >/dev/null || stop "This script is for Proxmox VE hosts. For a workstation, see docs/install.md"
+  command -v apt-get >/dev/null || stop "This script is for Proxmox VE hosts. For a workstation, see docs/howto/install.md"
   arch=$(dpkg --print-architecture)
 
   # /tmp is in memory from Debian 13 on, and a build needs several hundred MB.

@@ -51,7 +51,7 @@ try {
   if (first && last) {
     chapter(`Guests on ${last.name}`);
     if (!last.zfs)
-      console.log("Replication needs the lab's ZFS kernel (docs/lab.md), so VM 100 has no disk here.");
+      console.log("Replication needs the lab's ZFS kernel (docs/dev/lab.md), so VM 100 has no disk here.");
     await addGuests(plan, last, first, progress);
   }
 

@@ -40,7 +40,7 @@ const site = z.object({
   nat: z.boolean().optional(),
   /** How that router maps ports: kept while free (default; direct paths work), or random per peer (they do not). */
   natPorts: z.enum(["preserve", "random"]).optional(),
-  /** With `nat`: the router serves DHCP and DNS, Proxmox hosts have vmbr0, and guests have a network (docs/lab.md#lans). */
+  /** With `nat`: the router serves DHCP and DNS, Proxmox hosts have vmbr0, and guests have a network (docs/dev/lab.md#lans). */
   lan: lan.optional(),
 });
 
@@ -56,11 +56,11 @@ const host = z.object({
   rootfs: z.string().optional(),
   /** true: the tailscale package is installed (not logged in) before the first boot. */
   tailscale: z.boolean().optional(),
-  /** true: a real ZFS pool, rpool, of 4 GiB (docs/lab.md#zfs). */
+  /** true: a real ZFS pool, rpool, of 4 GiB (docs/dev/lab.md#zfs). */
   zfs: z.boolean().optional(),
-  /** true: the host's programs see the real data of ZFS volumes (docs/lab.md#real-volumes). */
+  /** true: the host's programs see the real data of ZFS volumes (docs/dev/lab.md#real-volumes). */
   realZvols: z.boolean().optional(),
-  /** true: a real thin pool, pve/data, of 3 GiB as the storage local-lvm (docs/lab.md#lvm-thin). */
+  /** true: a real thin pool, pve/data, of 3 GiB as the storage local-lvm (docs/dev/lab.md#lvm-thin). */
   lvm: z.boolean().optional(),
   /** A bay: room for a VM of the host named here. Its network stands ready; its disk comes with the VM. */
   bayOf: name.optional(),

@@ -7,10 +7,10 @@ import { AGAIN } from "./judge-again.ts";
 
 /**
  * `node run.mjs research/again.ts`: what was measured, beside what today's model forecasts. Nothing is measured; the
- * forecasts and the verdict in docs/evidence are made again, and all figures are drawn. Exit 1 where something does
+ * forecasts and the verdict in docs/dev/evidence are made again, and all figures are drawn. Exit 1 where something does
  * not hold.
  */
-const folder = join(projectDir, "docs/evidence");
+const folder = join(projectDir, "docs/dev/evidence");
 const names = (await readdir(folder))
   .filter((file) => file.endsWith(".json"))
   .map((file) => file.slice(0, -5));

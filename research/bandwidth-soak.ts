@@ -54,7 +54,7 @@ const study: Study = {
 async function lastRuns(): Promise<{ timers: string; changes: number }[]> {
   const run = z.looseObject({ timers: z.string(), changes: z.number() });
   const evidence = z.object({ measured: z.object({ runs: z.array(run) }) });
-  const file = join(projectDir, "docs/evidence", "bandwidth-soak.json");
+  const file = join(projectDir, "docs/dev/evidence", "bandwidth-soak.json");
   const read = evidence.safeParse(JSON.parse(await readFile(file, "utf8").catch(() => "{}")));
   return read.success ? read.data.measured.runs : [];
 }

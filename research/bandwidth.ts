@@ -74,7 +74,9 @@ function missedAims(cell: FullLine): string[] {
 }
 
 async function lastCells(): Promise<readonly Cell[]> {
-  const text = await readFile(join(projectDir, "docs/evidence", "bandwidth.json"), "utf8").catch(() => "{}");
+  const text = await readFile(join(projectDir, "docs/dev/evidence", "bandwidth.json"), "utf8").catch(
+    () => "{}",
+  );
   const read = z.object({ measured: fullLines }).safeParse(JSON.parse(text));
   return read.success ? read.data.measured.cells : [];
 }

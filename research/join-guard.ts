@@ -59,7 +59,7 @@ async function tell(plan: LabPlan, say: (line: string) => void): Promise<Record<
   await same(plan, joiner, before);
   await bootHost(plan, member);
   // Its web page waits some 80 s for the quorum that it lost with the joiner's entry
-  // (docs/facts/proxmox.md#certificates).
+  // (docs/dev/facts/proxmox.md#certificates).
   const answers = "until systemctl is-active --quiet pveproxy; do sleep 1; done";
   await must(plan, member, answers, { timeoutMs: 150_000 });
 

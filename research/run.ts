@@ -40,7 +40,7 @@ const progress = progressOnStderr();
 await ensureSetup(progress, [{ release: "pve8" }, { release: "pve9" }]);
 for (const each of wanted) await measureAndKeep(each);
 
-/** Runs one study and writes what it measured to docs/evidence; the exit status tells of one that does not hold. */
+/** Runs one study and writes what it measured to docs/dev/evidence; the exit status tells of one that does not hold. */
 async function measureAndKeep(which: string): Promise<void> {
   const study = await STUDIES[which]?.();
   if (!study) return;
@@ -54,13 +54,13 @@ async function measureAndKeep(which: string): Promise<void> {
     ...(await circumstances()),
     measured,
   };
-  const file = join(projectDir, "docs/evidence", `${which}.json`);
-  await mkdir(join(projectDir, "docs/evidence"), { recursive: true });
+  const file = join(projectDir, "docs/dev/evidence", `${which}.json`);
+  await mkdir(join(projectDir, "docs/dev/evidence"), { recursive: true });
   await writeFile(file, `${JSON.stringify(evidence, null, 2)}\n`);
   await drawFigure(which);
   const broken = measured.broken ?? [];
   for (const claim of broken) console.error(`!!  does not hold: ${claim}`);
-  console.log(`${which} ${broken.length > 0 ? "fails" : "holds"}. Written: docs/evidence/${which}.json`);
+  console.log(`${which} ${broken.length > 0 ? "fails" : "holds"}. Written: docs/dev/evidence/${which}.json`);
   if (broken.length > 0) process.exitCode = 1;
 }
 

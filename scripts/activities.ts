@@ -3,7 +3,7 @@ import { join } from "node:path";
 import type { Activity } from "../src/model/activity/activity.ts";
 import { OPERATIONS, type Operation, type Verdict, verdictFor } from "../src/model/activity/rules.ts";
 
-/** docs/mechanisms.md, with its table of activities written again from the rules. */
+/** docs/dev/mechanisms.md, with its table of activities written again from the rules. */
 export function mechanismsPage(): string {
   const rows = (Object.keys(ACTIVITIES) as Activity["kind"][]).map((kind) => {
     const named = (verdict: Verdict) =>
@@ -14,7 +14,7 @@ export function mechanismsPage(): string {
     ];
     return `| ${[[ACTIVITIES[kind]], refused, named("waits"), named("takes over")].map((cell) => cell.join(", ") || "-").join(" | ")} |\n`;
   });
-  const page = readFileSync(join(import.meta.dir, "../docs/mechanisms.md"), "utf8");
+  const page = readFileSync(join(import.meta.dir, "../docs/dev/mechanisms.md"), "utf8");
   return page.replace(/(?<=Takes over \|\n[|-]+\n)(?:\|.*\n)*/, () => rows.join(""));
 }
 

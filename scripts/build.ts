@@ -107,7 +107,7 @@ export const SUMS = "SHA256SUMS";
 
 /**
  * The baseline targets are used because many small servers lack AVX2. The targets other than Linux are for laptops that
- * run `tailmox up HOST...`, and have never been run (docs/decisions.md#executable).
+ * run `tailmox up HOST...`, and have never been run (docs/dev/decisions.md#executable).
  */
 const SYSTEMS = {
   "linux-x64": "bun-linux-x64-baseline",
@@ -155,7 +155,7 @@ async function compile(
         "--compile",
         `--target=${SYSTEMS[system]}`,
         "--minify",
-        // Bytecode halves the start-up time (docs/decisions.md#executable).
+        // Bytecode halves the start-up time (docs/dev/decisions.md#executable).
         "--bytecode",
         "--format=esm",
         // Each service then loads only its own part of the bytecode.
@@ -195,7 +195,9 @@ async function sourcesDigest(): Promise<string> {
   // The executable carries pages of docs/, too.
   const entries = await Promise.all([
     readdir(join(project, "src"), { recursive: true, withFileTypes: true }),
-    readdir(join(project, "docs"), { withFileTypes: true }),
+    ...["guide", "howto", "trouble", "reference"].map((folder) =>
+      readdir(join(project, "docs", folder), { withFileTypes: true }),
+    ),
   ]);
   const files = entries
     .flat()

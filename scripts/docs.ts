@@ -1,6 +1,7 @@
 import { readFileSync } from "node:fs";
 import { writeFile } from "node:fs/promises";
 import { join } from "node:path";
+import { Glob } from "bun";
 import type { Command } from "commander";
 import {
   type CommandGroup,
@@ -14,7 +15,9 @@ import {
   readOnlyFlags,
 } from "../src/cli/command.ts";
 import { groupOptions, MAIN } from "../src/cli/option-groups.ts";
-import { TOPICS, titleOf } from "../src/commands/help-pages.ts";
+import { TOPICS } from "../src/commands/help-pages.ts";
+import { sectionAt } from "../src/commands/help-places.ts";
+import { allSections, anchorOf, type Section } from "../src/commands/help-sections.ts";
 import { EXIT_STATUS, EXPLAINED_ERRORS } from "../src/error-codes.ts";
 import { SETTINGS } from "../src/model/settings/keys.ts";
 import { COMMANDS, makeProgram } from "../src/program.ts";
@@ -24,19 +27,19 @@ import { hostChanges } from "./host-changes.ts";
 
 /** The pages that `npm run docs` writes. */
 export const WRITTEN: Readonly<Record<string, () => string>> = {
-  "docs/commands.md": commandReference,
-  "docs/errors.md": errorReference,
-  "docs/mechanisms.md": mechanismsPage,
-  "docs/host-changes.md": hostChanges,
-  "docs/settings.md": settingsPage,
+  "docs/reference/commands.md": commandReference,
+  "docs/reference/errors.md": errorReference,
+  "docs/dev/mechanisms.md": mechanismsPage,
+  "docs/reference/host-changes.md": hostChanges,
+  "docs/reference/settings.md": settingsPage,
 };
 
-/** docs/settings.md, with its table written again from the declarations. */
+/** docs/reference/settings.md, with its table written again from the declarations. */
 function settingsPage(): string {
   const rows = [...SETTINGS, ...SWITCHES].map(({ key, byDefault, meaning }) =>
     `| \`${key}\` | ${byDefault} | ${meaning} |\n`.replaceAll("*", "\\*"),
   );
-  const page = readFileSync(join(import.meta.dir, "../docs/settings.md"), "utf8");
+  const page = readFileSync(join(import.meta.dir, "../docs/reference/settings.md"), "utf8");
   return page.replace(/(?<=\| Meaning \|\n[-|]+\n)(?:\|.*\n)+/, () => rows.join(""));
 }
 
@@ -97,14 +100,14 @@ function helpOf(command: Command): string {
 
 /** Every error code, under the page that has its background. */
 function errorReference(): string {
-  const sections = Object.entries(TOPICS).flatMap(([topic, page]) => {
-    const lines = EXPLAINED_ERRORS.filter((error) => error.topic === topic).map(
+  const sections = allSections().flatMap((section) => {
+    const lines = EXPLAINED_ERRORS.filter((error) => sectionAt(error.topic) === section).map(
       ({ code, exitCode, meaning }) => `- \`${code}\` (exit ${exitCode}): ${meaning}`,
     );
-    const title = titleOf(page);
+    const title = section.heading.replaceAll("`", "");
     return lines.length === 0
       ? []
-      : [`## ${title}\nSee [${title}](${topic}.md).\n\n${lines.toSorted().join("\n")}\n`];
+      : [`## ${title}\nSee [${title}](${linkTo(section)}).\n\n${lines.toSorted().join("\n")}\n`];
   });
   return `# Error codes
 
@@ -113,6 +116,12 @@ An error message says what happened, the likely cause and the fix, and ends with
 The codes are grouped by the page that has the background. \`npm run docs\` generates this file.
 
 ${sections.join("\n")}`;
+}
+
+/** A link from a page of docs/reference. */
+function linkTo({ topic, heading, level }: Section): string {
+  const [page] = new Glob(`*/${topic}.md`).scanSync(join(import.meta.dir, "../docs"));
+  return `../${page}${level === 1 ? "" : `#${anchorOf(heading)}`}`;
 }
 
 /** Generates tailmox(1) in man(7) macros from the commands' help. */

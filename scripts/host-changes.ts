@@ -7,7 +7,7 @@ import { THIN_OBJECTS } from "../src/model/registry/thin.ts";
 import { PERMANENT_UNITS, TEMPORARY_UNITS } from "../src/model/registry/units.ts";
 import { ZFS_OBJECTS } from "../src/model/registry/zfs.ts";
 
-/** docs/host-changes.md, with its tables of units, files and ZFS objects written again from the registry. */
+/** docs/reference/host-changes.md, with its tables of units, files and ZFS objects written again from the registry. */
 export function hostChanges(): string {
   const isShared = ({ names }: Installed) => names.some((path) => isClusterWide({ path }));
   const tables: Readonly<Record<string, readonly string[][]>> = {
@@ -18,7 +18,7 @@ export function hostChanges(): string {
     "ZFS objects": ZFS_OBJECTS.map(cellsOf),
     "LVM-thin volumes": THIN_OBJECTS.map(cellsOf),
   };
-  return readFileSync(join(import.meta.dir, "../docs/host-changes.md"), "utf8")
+  return readFileSync(join(import.meta.dir, "../docs/reference/host-changes.md"), "utf8")
     .split(/^(?=## )/m)
     .map((section) => {
       const rows = tables[section.slice(3, section.indexOf("\n"))];

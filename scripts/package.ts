@@ -32,7 +32,7 @@ interface ReleaseOptions {
   readonly tag?: string;
 }
 
-/** `npm run package` writes all files of a release to dist/ (docs/releasing.md). */
+/** `npm run package` writes all files of a release to dist/ (docs/dev/releasing.md). */
 async function makeRelease(options: ReleaseOptions): Promise<void> {
   const { sign: keyFile, "apt-key": aptKey, previous, tag } = options;
   if (aptKey !== undefined && keyFile === undefined)

@@ -1,4 +1,4 @@
-/** What makes a directory of packages a release: its signatures and its apt repository (docs/releasing.md). */
+/** What makes a directory of packages a release: its signatures and its apt repository (docs/dev/releasing.md). */
 
 import { copyFile, mkdir, mkdtemp, readFile, rm, writeFile } from "node:fs/promises";
 import { tmpdir } from "node:os";

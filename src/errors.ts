@@ -4,7 +4,7 @@ export type { ErrorCode };
 
 /**
  * An error for the user, which says what happened, its likely cause, and what to do. `npm run docs` lists the codes in
- * docs/errors.md.
+ * docs/reference/errors.md.
  */
 export class UserError extends Error {
   readonly code: ErrorCode;

@@ -1,4 +1,4 @@
-# Builds, signs and publishes a release when its tag is pushed. docs/releasing.md has the settings that it needs.
+# Builds, signs and publishes a release when its tag is pushed. docs/dev/releasing.md has the settings that it needs.
 name: Release
 
 on:

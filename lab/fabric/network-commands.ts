@@ -12,7 +12,7 @@ export interface Batch {
 /**
  * The devices of a lab, each made right where it belongs; the batches do not depend on each other.
  * A VXLAN device keeps the UDP socket of the namespace that made it, here the fabric's: its own namespace
- * never sees the underlay (docs/facts/tailscale.md#several-on-one-machine).
+ * never sees the underlay (docs/dev/facts/tailscale.md#several-on-one-machine).
  */
 export function deviceBatches(plan: LabPlan): Batch[] {
   const underlay = [

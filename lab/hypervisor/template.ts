@@ -56,7 +56,7 @@ export async function offerTemplate(plan: LabPlan, host: HostPlan): Promise<void
 }
 
 /**
- * The create line of docs/facts/proxmox.md#virtual-machines. The first line of the image says what it stands for, the
+ * The create line of docs/dev/facts/proxmox.md#virtual-machines. The first line of the image says what it stands for, the
  * second what data it has. Synced, since the next power cut would take what is new in /etc/pve.
  */
 const OFFER = `

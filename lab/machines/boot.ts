@@ -80,7 +80,7 @@ export async function switchOn(
 
 /**
  * Hosts from one image that boot together would give the same number to the same program, and Proxmox then loses files
- * of /etc/pve (docs/facts/proxmox.md#cluster-file-system). The counter is that of the host's own PID namespace.
+ * of /etc/pve (docs/dev/facts/proxmox.md#cluster-file-system). The counter is that of the host's own PID namespace.
  */
 async function spreadProcessIds(plan: LabPlan, host: HostPlan): Promise<void> {
   const init = await poll(5_000, 25, () => runningInit(plan, host));
@@ -95,7 +95,7 @@ async function spreadProcessIds(plan: LabPlan, host: HostPlan): Promise<void> {
 /** What a guest agent looks for: only a VM with an agent configured has it. */
 const AGENT_PORT = "/dev/virtio-ports/org.qemu.guest_agent.0";
 
-/** Why nspawn: docs/decisions.md#lab. */
+/** Why nspawn: docs/dev/decisions.md#lab. */
 function nspawn(plan: LabPlan, host: HostPlan, binds: readonly string[]): string[] {
   return [
     ...["systemd-nspawn", "--quiet", "--boot", "--register=no", "--keep-unit", "--settings=no"],

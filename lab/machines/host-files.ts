@@ -41,7 +41,7 @@ export async function identityFiles(
 
 /**
  * As Proxmox's installer writes it: the name means the LAN address, in one line
- * (docs/facts/proxmox.md#name-and-address).
+ * (docs/dev/facts/proxmox.md#name-and-address).
  */
 export function hostsFile(host: Pick<HostPlan, "name" | "lan">): string {
   return `127.0.0.1 localhost.localdomain localhost

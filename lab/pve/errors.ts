@@ -1,6 +1,6 @@
 /**
  * An error as Proxmox's programs raise it: a text for people, an HTTP status for the API, an exit status for
- * the command line (a Perl `die` exits with errno, else 255; docs/facts/proxmox.md#exit-codes-lie).
+ * the command line (a Perl `die` exits with errno, else 255; docs/dev/facts/proxmox.md#exit-codes-lie).
  */
 export class PveError extends Error {
   readonly status: number;

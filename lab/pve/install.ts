@@ -6,7 +6,7 @@ import type { MockPrograms } from "./build.ts";
 import { RELEASE_FILE, RELEASES, type Release } from "./node/release.ts";
 
 const EXECUTABLE = "/usr/lib/lab-pve/lab-pve";
-/** Proxmox's own modules, as far as tailmox calls them (docs/facts/proxmox.md#another-number, docs/facts/no-quorum.md). */
+/** Proxmox's own modules, as far as tailmox calls them (docs/dev/facts/proxmox.md#another-number, docs/dev/facts/no-quorum.md). */
 const PERL_MODULES = [
   "API2/LXC/Status",
   "API2/Qemu",
@@ -90,7 +90,7 @@ export async function mockFiles(release: Release["name"], built: MockPrograms): 
 
 /**
  * All that a node without HA resources shows of its resource manager: a file in /etc/pve that changes every five
- * seconds, as long as there is quorum (docs/facts/proxmox.md#high-availability).
+ * seconds, as long as there is quorum (docs/dev/facts/proxmox.md#high-availability).
  */
 const HA_LRM = `#!/bin/sh
 status='{"mode":"active","results":{},"state":"wait_for_agent_lock","timestamp":%s}'
@@ -103,7 +103,7 @@ done
 /**
  * The firewall filters nothing. It follows /etc/pve as the real one does, each second, and notes in a file whenever it
  * would apply something else: so one can see that it fell for want of its files
- * (docs/facts/proxmox.md#joining-with-guests).
+ * (docs/dev/facts/proxmox.md#joining-with-guests).
  */
 const FIREWALL = `#!/bin/sh
 cd /
@@ -128,7 +128,7 @@ function wanted(name: string, unit: string): ImageFile {
 
 /**
  * Proxmox's packages as dpkg knows them, so that `dpkg-query -W -f '${Version}' pve-cluster` answers as on a
- * real host (docs/facts/proxmox.md#versions): entries of its database, without files of their own.
+ * real host (docs/dev/facts/proxmox.md#versions): entries of its database, without files of their own.
  */
 function packageFiles(release: Release): ImageFile[] {
   const packages: Readonly<Record<string, string>> = {

@@ -30,7 +30,7 @@ export async function startHeadscale(plan: LabPlan, settings = headscaleSettings
   await setHeadscalePolicy(plan, DEFAULT_POLICY);
 }
 
-/** headscale's settings (docs/facts/tailscale.md#headscale). */
+/** headscale's settings (docs/dev/facts/tailscale.md#headscale). */
 export function headscaleSettings(plan: LabPlan): object {
   const directory = tailnetDir(plan);
   const { address } = plan.control;
@@ -122,10 +122,10 @@ export async function deleteHeadscaleNode(plan: LabPlan, id: string): Promise<vo
 }
 
 const keyAnswer = z.object({ key: z.string().min(1) });
-/** An id is a number in 0.29 and a string in later versions (docs/facts/tailscale.md#headscale). */
+/** An id is a number in 0.29 and a string in later versions (docs/dev/facts/tailscale.md#headscale). */
 const usersAnswer = z.array(z.object({ id: z.coerce.number(), name: z.string() })).nullable();
 
-/** `online` is left out when false, and `tags` when there are none (docs/facts/tailscale.md#headscale). */
+/** `online` is left out when false, and `tags` when there are none (docs/dev/facts/tailscale.md#headscale). */
 const nodesAnswer = z
   .array(
     z.object({

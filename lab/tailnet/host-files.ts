@@ -29,7 +29,7 @@ export async function hostFiles(plan: LabPlan): Promise<readonly ImageFile[]> {
   ];
 }
 
-/** tailscaled's environment in the lab (docs/facts/tailscale.md#several-on-one-machine). */
+/** tailscaled's environment in the lab (docs/dev/facts/tailscale.md#several-on-one-machine). */
 export const TAILSCALED_DROP_IN = `# The lab's internet has no log server and no router to ask for ports, and its DERP speaks plain HTTP.
 [Service]
 Environment=TS_DEBUG_USE_DERP_HTTP=1

@@ -5,7 +5,7 @@ import { VENDOR_NAME } from "./addresses.ts";
 
 /**
  * Installs Tailscale on a running host from the lab's package repository, by the commands of the vendor's
- * guide (docs/facts/tailscale.md#installation). The service runs afterwards, not logged in. Throws E_COMMAND_FAILED.
+ * guide (docs/dev/facts/tailscale.md#installation). The service runs afterwards, not logged in. Throws E_COMMAND_FAILED.
  */
 export async function installTailscale(plan: LabPlan, host: HostPlan): Promise<void> {
   for (const argv of installCommands(host.release === "pve8" ? "bookworm" : "trixie")) {

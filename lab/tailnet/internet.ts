@@ -95,7 +95,7 @@ async function startWeb(plan: LabPlan): Promise<void> {
 
 /**
  * Let's Encrypt's test server; takes every challenge for fulfilled
- * (docs/facts/tailscale.md#a-tailnet-with-certificates).
+ * (docs/dev/facts/tailscale.md#a-tailnet-with-certificates).
  */
 async function startPebble(plan: LabPlan, server: { certificate: string; key: string }): Promise<void> {
   const settings = join(tailnetDir(plan), "pebble.json");

@@ -4,7 +4,7 @@ import { CONTROL_PORT } from "./addresses.ts";
 
 /**
  * The URL for `tailscale up --login-server`. An RFC 1918 address on purpose: only for those does the
- * client never try HTTPS (docs/facts/tailscale.md#headscale). Throws E_LAB_NO_TAILNET when the scenario has no tailnet.
+ * client never try HTTPS (docs/dev/facts/tailscale.md#headscale). Throws E_LAB_NO_TAILNET when the scenario has no tailnet.
  */
 export function loginServer(plan: LabPlan): string {
   tailnetKind(plan);

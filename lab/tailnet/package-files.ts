@@ -1,4 +1,4 @@
-/** /etc/default/tailscaled (docs/facts/tailscale.md#installation). */
+/** /etc/default/tailscaled (docs/dev/facts/tailscale.md#installation). */
 export const DEFAULTS = `# UDP port for tailnet traffic; 0 takes any.
 PORT="41641"
 
@@ -80,7 +80,7 @@ if [ "$1" = remove ] && [ -d /run/systemd/system ]; then
 fi
 `;
 
-/** Removal keeps the identity, purge deletes it (docs/facts/tailscale.md#installation). */
+/** Removal keeps the identity, purge deletes it (docs/dev/facts/tailscale.md#installation). */
 export const POSTRM = `#!/bin/sh
 set -e
 unit=tailscaled.service

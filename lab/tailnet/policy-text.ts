@@ -1,11 +1,11 @@
 /**
  * headscale's user that owns the tag: it has neither autogroup:admin nor autogroup:owner
- * (docs/facts/tailscale.md#headscale).
+ * (docs/dev/facts/tailscale.md#headscale).
  */
 export const HEADSCALE_USER = "lab";
 
 /**
- * The least that a Proxmox cluster needs (docs/facts/tailscale.md#policy-file), without the fields that headscale
+ * The least that a Proxmox cluster needs (docs/dev/facts/tailscale.md#policy-file), without the fields that headscale
  * refuses.
  */
 export const DEFAULT_POLICY = `// Policy of the lab's tailnet.

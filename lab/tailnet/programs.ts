@@ -102,7 +102,7 @@ async function sourceDigest(): Promise<string> {
 
 /**
  * Without the stamps tailscale calls itself 1.102.3-ERR-BuildInfo
- * (docs/facts/tailscale.md#a-tailnet-with-certificates).
+ * (docs/dev/facts/tailscale.md#a-tailnet-with-certificates).
  */
 async function linkerFlags(): Promise<string> {
   const version = await tailscaleVersion();

@@ -42,7 +42,7 @@ export function releaseText(suite: {
   ].join("\n");
 }
 
-/** What the vendor offers as /etc/apt/sources.list.d/tailscale.list (docs/facts/tailscale.md#installation). */
+/** What the vendor offers as /etc/apt/sources.list.d/tailscale.list (docs/dev/facts/tailscale.md#installation). */
 export function keyringList(codename: string): string {
   return [
     `# Tailscale packages for debian ${codename}`,

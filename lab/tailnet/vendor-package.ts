@@ -15,12 +15,12 @@ export interface TailscalePackage {
 
 /**
  * Writes tailscale_VERSION_ARCH.deb into `directory` and gives its path: the real programs, with units and
- * maintainer scripts that behave as the vendor's do (docs/facts/tailscale.md#restarts,
- * docs/facts/tailscale.md#installation).
+ * maintainer scripts that behave as the vendor's do (docs/dev/facts/tailscale.md#restarts,
+ * docs/dev/facts/tailscale.md#installation).
  */
 export async function buildTailscalePackage(wanted: TailscalePackage, directory: string): Promise<string> {
   const [major = 0, minor = 0] = wanted.version.split(".").map(Number);
-  // `tailscale wait`, and with it the target, came with 1.96 (docs/facts/tailscale.md#versions).
+  // `tailscale wait`, and with it the target, came with 1.96 (docs/dev/facts/tailscale.md#versions).
   const canWait = major > 1 || minor >= 96;
   const root = join(directory, `tailscale-${wanted.version}`);
   await writeTree(root, {

@@ -23,7 +23,7 @@ export interface VendorRepository {
 export const CODENAMES = ["bookworm", "trixie"] as const;
 
 /**
- * Makes the vendor's package repository (docs/facts/tailscale.md#installation): real packages of tailscale, signed,
+ * Makes the vendor's package repository (docs/dev/facts/tailscale.md#installation): real packages of tailscale, signed,
  * in the vendor's layout, in .cache/vendor/DIGEST. `versions` adds others than the pinned one, given as their
  * programs.
  */

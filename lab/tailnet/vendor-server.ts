@@ -53,7 +53,7 @@ async function serveRepository(root: string, request: Request): Promise<Response
 
 /**
  * Passes a request on to pebble, at Let's Encrypt's paths. Pebble names no order in its answer to
- * "finalize", and tailscaled needs it there (docs/facts/tailscale.md#a-tailnet-with-certificates).
+ * "finalize", and tailscaled needs it there (docs/dev/facts/tailscale.md#a-tailnet-with-certificates).
  */
 async function serveAcme(authority: string, request: Request): Promise<Response> {
   const { pathname, search } = new URL(request.url);

@@ -39,7 +39,7 @@ export function lvmFiles({ name, lvm }: HostPlan, root: string, dir: string): Im
   if (!PROGRAMS.every(has)) {
     throw new UserError("E_LAB_IMAGE", `the root file system of ${name} has no LVM`, {
       likely: "a host with `lvm: true` needs the packages lvm2 and thin-provisioning-tools",
-      fix: "install them in the root that you give to --rootfs (docs/lab.md#real-proxmox-programs)",
+      fix: "install them in the root that you give to --rootfs (docs/dev/lab.md#real-proxmox-programs)",
     });
   }
   return [

@@ -2,7 +2,7 @@ import type { TotemSettings } from "../../src/links/forecast/timers.ts";
 import { type PlacedCell, portAt } from "./fabric.ts";
 
 /**
- * A corosync.conf as Proxmox generates it (docs/facts/proxmox.md#create), with the cell's settings and a log with ms.
+ * A corosync.conf as Proxmox generates it (docs/dev/facts/proxmox.md#create), with the cell's settings and a log with ms.
  */
 export function corosyncConf(cell: PlacedCell): string {
   const { interfaceKeys, totemKeys } = keysOf(cell.totem);

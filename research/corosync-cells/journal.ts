@@ -9,7 +9,7 @@ export type Entry =
 
 /**
  * Reads a log with hires timestamps; lines of other matters are passed over. Texts:
- * docs/facts/corosync.md#tools-and-log-lines.
+ * docs/dev/facts/corosync.md#tools-and-log-lines.
  */
 export function parseJournal(text: string, now = new Date()): Entry[] {
   return text.split("\n").flatMap((line) => {

@@ -20,11 +20,11 @@ const FIGURES: Readonly<Record<string, (measured: unknown) => string>> = {
   tailscaled: drawTailscaled,
 };
 
-/** Draws docs/evidence/NAME.svg from NAME.json where that study has a figure. */
+/** Draws docs/dev/evidence/NAME.svg from NAME.json where that study has a figure. */
 export async function drawFigure(name: string): Promise<void> {
   const draw = FIGURES[name];
   if (draw === undefined) return;
-  const folder = join(projectDir, "docs/evidence");
+  const folder = join(projectDir, "docs/dev/evidence");
   const evidence: unknown = JSON.parse(await readFile(join(folder, `${name}.json`), "utf8"));
   const measured: unknown = Reflect.get(Object(evidence), "measured");
   await writeFile(join(folder, `${name}.svg`), draw(measured));

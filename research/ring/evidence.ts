@@ -1,6 +1,6 @@
 import { z } from "zod";
 
-/** The cells of docs/evidence/ring.json, as the study writes them. */
+/** The cells of docs/dev/evidence/ring.json, as the study writes them. */
 export const ringCells = z.array(
   z.object({
     topology: z.string(),

@@ -27,7 +27,7 @@ export interface EndingCell {
 /** Of a join: from the start of the program until it sends its first ping. */
 const STARTING_MS = 250;
 
-/** The clusters of docs/facts/corosync.md#outages, and tuned ones. */
+/** The clusters of docs/dev/facts/corosync.md#outages, and tuned ones. */
 const SHAPES = [
   { settings: "pve-9", hosts: 3, rttMs: 20 },
   { settings: "pve-9", hosts: 5, rttMs: 20 },
@@ -88,7 +88,7 @@ async function oneCell(plan: LabPlan, cell: EvenCell & PlacedCell, rounds: numbe
   };
 }
 
-/** Long enough that knet's patience after a link went down is used up (docs/facts/corosync.md#knet-links). */
+/** Long enough that knet's patience after a link went down is used up (docs/dev/facts/corosync.md#knet-links). */
 const SETTLE_MS = 10_500;
 const LONGEST_MS = 120_000;
 

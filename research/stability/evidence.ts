@@ -10,7 +10,7 @@ const shape = {
 };
 const times = z.array(z.number());
 
-/** The cells of docs/evidence/stability-*.json, as the studies write them. */
+/** The cells of docs/dev/evidence/stability-*.json, as the studies write them. */
 export const lossCells = z.array(
   z.object({
     ...shape,

@@ -40,7 +40,7 @@ export function settingsOf(name: SettingsName, hosts: number, rttMs: number): To
   return tunedSettings(mesh, [...mesh.hosts.keys()]).settings;
 }
 
-/** bookworm has libknet 1.25, trixie 1.31: from 1.27 on data brings a link up (docs/facts/corosync.md#knet-links). */
+/** bookworm has libknet 1.25, trixie 1.31: from 1.27 on data brings a link up (docs/dev/facts/corosync.md#knet-links). */
 export function fastDataUp({ release }: Pick<Cell, "release">): boolean {
   return release === "pve9";
 }

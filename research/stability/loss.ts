@@ -10,7 +10,7 @@ import { type EvenCell, type EvenShape, evenCell, SETTINGS, shapeOf } from "./gr
 export interface LossCell extends EvenShape {
   loss: number;
   seconds: number;
-  /** Different rings after the beginning: what docs/facts/corosync.md#changes-under-loss calls changes. */
+  /** Different rings after the beginning: what docs/dev/facts/corosync.md#changes-under-loss calls changes. */
   changes: number;
   /** Of those, the most that one host saw. */
   mostOfOneHost: number;

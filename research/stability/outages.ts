@@ -23,7 +23,7 @@ export interface OutageCell extends EvenShape {
 
 const OUTAGES_MS = [1000, 2000, 5000, 8000] as const;
 /**
- * knet is more patient for 9 s after a link went down (docs/facts/corosync.md#knet-links): each silence finds it as
+ * knet is more patient for 9 s after a link went down (docs/dev/facts/corosync.md#knet-links): each silence finds it as
  * usual.
  */
 const QUIET_MS = 12_000;
@@ -57,7 +57,7 @@ async function oneCell(
   seconds: number,
 ): Promise<OutageCell> {
   // As in the other cells: without any message the representative holds the token back
-  // (docs/facts/corosync.md#the-token).
+  // (docs/dev/facts/corosync.md#the-token).
   const writing = writeOn(plan, cell, 0, { seconds, pauseMs: 1000 });
   const silences = await playSilences(plan, cell, seconds);
   await writing;

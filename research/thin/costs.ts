@@ -1,4 +1,4 @@
-/** The figures of docs/evidence/README.md#lvm-thin. */
+/** The figures of docs/dev/evidence/README.md#lvm-thin. */
 
 import assert from "node:assert/strict";
 import { basename, join } from "node:path";

@@ -17,7 +17,7 @@ export function duration(least: string, most: string, bareUnit?: string) {
     .refine((ms) => ms >= min && ms <= max, `must be between ${least} and ${most}`);
 }
 
-/** The names that pvecm accepts for a cluster (docs/facts/proxmox.md#create). */
+/** The names that pvecm accepts for a cluster (docs/dev/facts/proxmox.md#create). */
 export const clusterName = z
   .string()
   .refine(

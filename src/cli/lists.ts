@@ -1,7 +1,7 @@
 /**
  * Decides where a list such as `--without a b` ends, so that it never takes the command's arguments. The first word is
  * always a value, and the list ends at the first word that cannot be one. A word that could be either is refused, unless
- * the rest of the command line settles it (docs/scripting.md#arguments).
+ * the rest of the command line settles it (docs/reference/scripting.md#arguments).
  */
 
 import { UserError } from "../errors.ts";

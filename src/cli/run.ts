@@ -57,7 +57,7 @@ export interface Done {
 /**
  * Runs a command that changes something, and returns its exit status. It opens the journal, defers Ctrl-C to the end of
  * a step, and allows one run per host. At its first change the run detaches from its terminal, so that it finishes even
- * if that is closed, and `tailmox attach` can follow it (docs/decisions.md#closed-terminals). Throws E_NOT_ROOT.
+ * if that is closed, and `tailmox attach` can follow it (docs/dev/decisions.md#closed-terminals). Throws E_NOT_ROOT.
  */
 export async function changeHere(
   command: string,

@@ -106,7 +106,7 @@ export const featureFlags = {
   noService: ["--no-service", "", z.unknown()],
 } as const satisfies Flags;
 
-/** headscale has neither administrators' groups nor Services (docs/facts/tailscale.md#headscale). */
+/** headscale has neither administrators' groups nor Services (docs/dev/facts/tailscale.md#headscale). */
 export function featuresOf(flags: Given<typeof featureFlags>, dialect: Dialect): Features {
   const { tag, admins, adminSsh, web, console, migration, qdevice, service } = flags;
   const usual = dialect === "headscale" ? "autogroup:member" : "autogroup:admin";

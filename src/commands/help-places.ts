@@ -2,7 +2,7 @@
 
 import { TOPICS } from "./help-pages.ts";
 import { allSections, type Section, termsOf } from "./help-sections.ts";
-import { MOVED, SYNONYMS } from "./help-synonyms.ts";
+import { MOVED, SECTION_TOPICS, SYNONYMS } from "./help-synonyms.ts";
 
 /** "Split-Brain", "split brain" and "splitbrain" are the same word. */
 function squeezed(words: string): string {
@@ -19,13 +19,14 @@ export function topicOf(words: string): string | undefined {
 }
 
 function movedTo(words: string): string | undefined {
-  return Object.entries(MOVED).find(([old]) => squeezed(old) === squeezed(words))?.[1];
+  const section = Object.keys(SECTION_TOPICS).find((topic) => isSameWord(words, topic));
+  return section ?? Object.entries(MOVED).find(([old]) => squeezed(old) === squeezed(words))?.[1];
 }
 
 /** The page that a topic of this or an earlier version names. */
 export function pageOf(words: string): string | undefined {
-  const [topic] = (topicOf(words) ?? movedTo(words))?.split(" ") ?? [];
-  return topic === undefined ? undefined : TOPICS[topic];
+  const place = topicOf(words) ?? movedTo(words);
+  return place === undefined ? undefined : TOPICS[sectionAt(place)?.topic ?? ""];
 }
 
 export function sectionNamed(words: string): Section | undefined {
@@ -37,16 +38,21 @@ export function sectionNamed(words: string): Section | undefined {
 
 /** The page of "TOPIC". For "TOPIC WORDS", the heading of just those words, or else the first that has them. */
 export function sectionAt(place: string): Section | undefined {
-  const [topic, ...words] = place.toLowerCase().split(" ");
+  const [first = "", ...words] = place.toLowerCase().split(" ");
+  const part = Object.hasOwn(SECTION_TOPICS, first) ? sectionAt(SECTION_TOPICS[first] ?? "") : undefined;
+  if (part && words.length === 0) return part;
+  const topic = part?.topic ?? first;
   const wanted = termsOf(words.join(" "));
   const found = allSections().filter(
     (section) => section.topic === topic && wanted.every((term) => section.title.includes(term)),
   );
-  return found.find(({ title }) => title.join() === wanted.join()) ?? found[0];
+  const inside = found.filter(({ text }) => part?.text.includes(text));
+  const best = inside.length > 0 ? inside : found;
+  return best.find(({ title }) => title.join() === wanted.join()) ?? best[0];
 }
 
 /** After one of these topics, a single word may be a subcommand, as in `tailmox help qdevice add`. */
-const WITH_SUBCOMMANDS = ["tailnet", "qdevice", "testbed"];
+const WITH_SUBCOMMANDS = ["tailnet"];
 
 /** What to type after `tailmox help` for a section, with the rarest word of its heading if that is enough. It needs no quotes. */
 export function placeOf(section: Section): string {

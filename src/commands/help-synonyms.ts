@@ -3,6 +3,27 @@
  * headings, as they would be typed. A test fails when one no longer does.
  */
 
+/** Topics that are one section of a page. Messages and error codes point to them, and their subsections can follow them. */
+export const SECTION_TOPICS: Readonly<Record<string, string>> = {
+  testbed: "install test vms on a proxmox host",
+  "testbed-template": "install template",
+  "existing-guests": "setup-stages bring existing guests",
+  "customized-hosts": "setup-stages customized",
+  web: "tailnet web interface certificates",
+  "primary-site": "quorum primary site",
+  sites: "quorum sites",
+  qdevice: "quorum qdevice two nodes",
+  "start-without-quorum": "quorum start guests without",
+  "lan-cluster": "cluster move lan tailnet",
+  remove: "cluster remove replace",
+  migrate: "replication migrate guests",
+  latency: "links latency bandwidth",
+  ports: "links ports firewall",
+  failures: "troubleshooting something fails",
+  failback: "failover-cases special failback",
+  "stolen-node": "recovery stolen",
+};
+
 /** Topics of earlier versions. None is ever dropped. */
 export const MOVED: Readonly<Record<string, string>> = {
   guide: "quick-start",
@@ -37,7 +58,7 @@ export const MOVED: Readonly<Record<string, string>> = {
  */
 export const SYNONYMS: Readonly<Record<string, string>> = {
   "how-it-works": "overview, stretch cluster, introduction, architecture, concept",
-  "how-it-works quorum": "quorum, votes, corosync, replica",
+  "how-it-works quorum": "votes, corosync, replica",
   "how-it-works costs": "price, license",
   "quick-start": "start, getting started, tutorial, create",
   "everyday internet": "throttle, upload, uplink",

@@ -58,7 +58,7 @@ function cellsOf(row: string): string[] {
 /** A link to a built-in page or section names the command that shows it. Any other page is reduced to the link's text. */
 function formatLink(link: string, label: string, target: string): string {
   if (/^https?:/.test(target)) return link;
-  const [, name = "", anchor] = /^(?:docs\/|\.\.\/)?([\w-]+)\.md(?:#(.+))?/.exec(target) ?? [];
+  const [, name = "", anchor] = /([\w-]+)\.md(?:#(.+))?$/.exec(target) ?? [];
   const topic = name.toLowerCase();
   if (!(topic in TOPICS)) return label;
   const section = allSections().find((one) => one.topic === topic && anchorOf(one.heading) === anchor);

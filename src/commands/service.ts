@@ -43,7 +43,7 @@ const defineServiceCommand = defineCommand({
       const old = await plane.service(name);
       const wanted = {
         name,
-        // A Service may get new addresses unless its present ones are sent back (docs/facts/tailscale.md#services).
+        // A Service may get new addresses unless its present ones are sent back (docs/dev/facts/tailscale.md#services).
         addresses: old?.addresses ?? [],
         ports: [...new Set([...(old?.ports ?? []), PORT])],
         tags: old?.tags ?? [],

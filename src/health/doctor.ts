@@ -179,7 +179,7 @@ export async function repairCluster(cluster: Cluster, options: RepairOptions, ui
   return { outcome: "fixed", diagnosis, fixed: repairs.map(({ title }) => title), isHealthy };
 }
 
-/** A service that was just restarted can look faulty for some seconds (docs/facts/proxmox.md#a-full-disk). */
+/** A service that was just restarted can look faulty for some seconds (docs/dev/facts/proxmox.md#a-full-disk). */
 const SETTLE_MS = 20_000;
 
 /**

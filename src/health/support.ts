@@ -55,7 +55,7 @@ export function clean(text: string): string {
 }
 
 const HIDDEN: readonly (readonly [pattern: RegExp, replacement: string])[] = [
-  // Anybody who opens a login URL can log the host in, and tailscaled logs it (docs/facts/tailscale.md#login).
+  // Anybody who opens a login URL can log the host in, and tailscaled logs it (docs/dev/facts/tailscale.md#login).
   [/("AuthURL": *)"[^"]*"/g, '$1"[secret]"'],
   [/\bhttps?:\/\/[^\s"\\/]+\/(?:a|register)\/[^\s"\\]+/g, "[secret]"],
   // corosync.conf may contain the cluster's key. corosync accepts spaces on both sides of the colon.

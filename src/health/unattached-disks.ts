@@ -1,5 +1,5 @@
 /**
- * When two sides of a cluster meet again, Proxmox keeps the /etc/pve of only one (docs/facts/proxmox.md#after-a-split).
+ * When two sides of a cluster meet again, Proxmox keeps the /etc/pve of only one (docs/dev/facts/proxmox.md#after-a-split).
  * A disk that was added on the other side then still has its data, but no configuration names it.
  */
 

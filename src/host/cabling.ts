@@ -1,6 +1,6 @@
 /**
  * Compares a host's bridges with /etc/network/interfaces, and finds out where its way to the internet ends
- * (docs/facts/hosts.md#network-cards). It is pure.
+ * (docs/dev/facts/hosts.md#network-cards). It is pure.
  */
 
 import { isIPv4 } from "node:net";

@@ -3,7 +3,7 @@ import { concurrently, type RunResult } from "./run.ts";
 
 /**
  * How much one process of tailmox asks of one node at a time. sshd allows ten sessions on a connection, and begins to
- * refuse connections while ten are logging in (docs/facts/hosts.md#limits-of-sshd), so this leaves room for a second
+ * refuse connections while ten are logging in (docs/dev/facts/hosts.md#limits-of-sshd), so this leaves room for a second
  * process. It also bounds the memory that Proxmox's large Perl programs take.
  */
 export const NODE_LIMIT = 5;

@@ -96,7 +96,7 @@ export function redact(text: string): string {
 
 /**
  * Matches the keys of Tailscale and Headscale, and Proxmox's tickets and API tokens
- * (docs/facts/tailscale.md#tags-and-keys, docs/facts/proxmox.md#tickets-and-errors). It avoids backtracking, with which
+ * (docs/dev/facts/tailscale.md#tags-and-keys, docs/dev/facts/proxmox.md#tickets-and-errors). It avoids backtracking, with which
  * a peer's output could stall it for minutes. A prefix on its own stays, because messages name it as advice.
  */
 const KEY_FORMS =

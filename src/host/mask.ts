@@ -6,7 +6,7 @@ import type { Reader } from "./host.ts";
 /** In systemd's order of precedence. `systemd.mask=` on the kernel's command line uses the first. */
 const DIRECTORIES = ["/run/systemd/generator.early", "/etc/systemd/system", "/run/systemd/system"];
 
-/** A mask is a link to /dev/null, or an empty file (docs/facts/no-quorum.md#systemd). */
+/** A mask is a link to /dev/null, or an empty file (docs/dev/facts/no-quorum.md#systemd). */
 export async function isMasked(reader: Pick<Reader, "text">, unit: string): Promise<boolean> {
   const texts = await Promise.all(DIRECTORIES.map((directory) => reader.text(`${directory}/${unit}`)));
   return texts.find((text) => text !== undefined) === "";

@@ -78,7 +78,7 @@ async function install(
 
 /**
  * Runs `apt-get update` with these flags, and returns its last result. It tries again while another apt, such as that of
- * the daily timer, has locked the lists, because apt does not wait for that lock (docs/facts/hosts.md#apt-locks).
+ * the daily timer, has locked the lists, because apt does not wait for that lock (docs/dev/facts/hosts.md#apt-locks).
  */
 export function updateLists(
   writer: Pick<Writer, "run">,

@@ -37,7 +37,7 @@ export async function programFor(host: Reader): Promise<Program> {
   return program;
 }
 
-/** The executable crashes without these features (docs/facts/hosts.md#cpu). */
+/** The executable crashes without these features (docs/dev/facts/hosts.md#cpu). */
 const NEEDED_FLAGS = ["pni", "ssse3", "sse4_1", "sse4_2", "popcnt"];
 
 /**

@@ -28,7 +28,7 @@ import udpEcho from "./scripts/udp-echo.pl" with { type: "text" };
 
 /**
  * The path of tailmox on a host. A binary that tailmox copies to a host goes to the same path as the package's, so
- * that a later package replaces it and it never shadows the package in PATH (docs/decisions.md#packages).
+ * that a later package replaces it and it never shadows the package in PATH (docs/dev/decisions.md#packages).
  */
 export const PROGRAM = "/usr/bin/tailmox";
 
@@ -68,7 +68,7 @@ export const LIST_TAILMOX_VERSIONS = ["sh", "-c", listTailmoxVersions, "tailmox"
  *
  * Before the simulation it prints "Unfinished PACKAGE" for what dpkg has left half installed, "Offered VERSION" for each
  * pve-manager in a repository, and the sizes. Unfinished packages may have unmet dependencies, and apt simulates
- * nothing then unless it may fix them (docs/facts/proxmox.md#reboots).
+ * nothing then unless it may fix them (docs/dev/facts/proxmox.md#reboots).
  */
 export const LIST_UPDATES = ["sh", "-c", listUpdates] as const;
 
@@ -121,7 +121,7 @@ export const READ_HARDWARE = ["perl", "-e", readHardware] as const;
 
 /**
  * Prints "VMID BYTES" for the guests of all nodes: the memory in the busiest half hour of the last day of which this node has
- * statistics (docs/facts/proxmox.md#statistics-of-guests).
+ * statistics (docs/dev/facts/proxmox.md#statistics-of-guests).
  */
 export const READ_MEMORY_USE = ["perl", "-e", readMemoryUse] as const;
 

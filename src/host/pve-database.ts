@@ -5,7 +5,7 @@ import script from "./scripts/pve-database.sh" with { type: "text" };
  *
  * pmxcfs opens the database and then forks, so it holds none of the locks that SQLite clients use to detect each other.
  * A client that writes deletes the write-ahead log when it exits, and pmxcfs goes on writing to the deleted file. A
- * client that only reads truncates the index, which can crash pmxcfs (docs/facts/proxmox.md#the-database). The script
+ * client that only reads truncates the index, which can crash pmxcfs (docs/dev/facts/proxmox.md#the-database). The script
  * therefore copies the database and its log as plain files, repeats that until neither has changed during the copy, and
  * lets SQLite open only the copies.
  */

@@ -1,6 +1,6 @@
 /**
  * Access to this machine's /etc/pve, which is always left to child processes. A thread that waits for a hanging pmxcfs
- * cannot be killed, so its process could never exit (docs/facts/proxmox.md#a-hanging-etcpve).
+ * cannot be killed, so its process could never exit (docs/dev/facts/proxmox.md#a-hanging-etcpve).
  */
 
 import { readlink } from "node:fs/promises";

@@ -60,7 +60,7 @@ export async function run(
 
 type Child = Bun.Subprocess<"pipe", "pipe", "pipe">;
 
-/** Throws if the program cannot be started. It uses no library, to keep services small (docs/decisions.md#libraries). */
+/** Throws if the program cannot be started. It uses no library, to keep services small (docs/dev/decisions.md#libraries). */
 function start(argv: readonly string[], options: RunOptions): Child {
   const detached = options.ownSession === true || outlivesTerminal();
   const child = Bun.spawn([...argv], {
@@ -102,7 +102,7 @@ async function supervise(child: Child, argv: readonly string[], options: RunOpti
   for (const timer of timers) clearTimeout(timer);
   options.signal?.removeEventListener("abort", stop);
   attached.delete(child);
-  // No signal ends a program that is blocked on /etc/pve (docs/facts/proxmox.md#a-hanging-etcpve).
+  // No signal ends a program that is blocked on /etc/pve (docs/dev/facts/proxmox.md#a-hanging-etcpve).
   if (child.exitCode === null && child.signalCode === null) noteKilled(argv.join("\0"), child.pid);
   if (stdout !== undefined && stderr !== undefined)
     return { exitCode: child.exitCode, stdout, stderr, timedOut };

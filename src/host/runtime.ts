@@ -1,7 +1,7 @@
 /**
  * In a service that runs all year and mostly waits, compiling JavaScript, and collecting garbage on a timer or in several
  * threads, would cost more than the work itself. Without the timer, a collection waits for the heap to fill,
- * so the heap is kept small (docs/facts/hosts.md#an-idle-process).
+ * so the heap is kept small (docs/dev/facts/hosts.md#an-idle-process).
  */
 const OPTIONS = [
   "BUN_JSC_useJIT=0",

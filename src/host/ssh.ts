@@ -62,7 +62,7 @@ function asOptions(settings: readonly string[]): string[] {
 
 /**
  * Reaches another node through one that is already connected, with root's key and the host key that Proxmox keeps for
- * logins between nodes (docs/facts/proxmox.md#ssh-between-members).
+ * logins between nodes (docs/dev/facts/proxmox.md#ssh-between-members).
  */
 export function sshFromMember(
   outer: Writer,
@@ -161,7 +161,7 @@ export function sshOptions(address: string, { type, key }: HostKey): string[] {
 
 /** Quotes an argument for a shell, because sshd passes the command to the login shell as one string. */
 export function quote(arg: string): string {
-  // zsh and fish expand some words that start with these two characters (docs/facts/hosts.md#roots-login).
+  // zsh and fish expand some words that start with these two characters (docs/dev/facts/hosts.md#roots-login).
   if (/^(?![=%].)[\w./:=@%+,-]+$/.test(arg)) return arg;
   // Inside quotes, fish takes a backslash before a quote or another backslash for an escape.
   return `'${arg.replace(/'|\\(?=['\\]|$)/g, "'\\$&'")}'`;

@@ -1,6 +1,6 @@
 /**
  * Remembers processes that have survived SIGKILL, as one does that is blocked on /etc/pve
- * (docs/facts/proxmox.md#a-hanging-etcpve). The same work is not started again while such a process exists, because a
+ * (docs/dev/facts/proxmox.md#a-hanging-etcpve). The same work is not started again while such a process exists, because a
  * service that keeps trying would fill the process table. The records are files, so they outlast a restart of the
  * service. src/host/scripts/gather.pl does the same for its probes.
  */

@@ -1,4 +1,4 @@
-/** tailmox's own entries in Proxmox's jobs.cfg and storage.cfg (docs/facts/proxmox.md#making-a-backup). */
+/** tailmox's own entries in Proxmox's jobs.cfg and storage.cfg (docs/dev/facts/proxmox.md#making-a-backup). */
 
 import { UserError } from "../errors.ts";
 import {

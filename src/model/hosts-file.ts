@@ -16,7 +16,7 @@ export interface HostsEntry {
 /**
  * Edits /etc/hosts so that each name resolves to its address and to no other. The entries go into tailmox's block at
  * the end, and the names are removed from all conflicting lines, because an additional line is not enough
- * (docs/facts/proxmox.md#name-and-address). The first LAN address that a name loses stays available as NAME.lan. All
+ * (docs/dev/facts/proxmox.md#name-and-address). The first LAN address that a name loses stays available as NAME.lan. All
  * other lines stay byte for byte.
  */
 export function editHosts(text: string, entries: readonly HostsEntry[]): string {

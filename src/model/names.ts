@@ -1,5 +1,5 @@
 /**
- * Translates what a user calls a node or a guest into its node name or its VMID (docs/scripting.md#arguments). Only this
+ * Translates what a user calls a node or a guest into its node name or its VMID (docs/reference/scripting.md#arguments). Only this
  * host is asked, so it works for a node that is down, and without quorum. A word that names nothing is returned as it
  * is, and the command refuses it with its own error.
  */

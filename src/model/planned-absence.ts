@@ -48,7 +48,7 @@ export function cannotDoWithout(cluster: ClusterStatus, work: "join" | "tune"): 
   return refusal(first, `${votes}: a failed join would leave the cluster read-only`);
 }
 
-/** Source: docs/facts/proxmox.md#after-a-split. */
+/** Source: docs/dev/facts/proxmox.md#after-a-split. */
 export const STAYS_BEHIND =
   "tailmox has not confirmed that it fetches the latest corosync.conf at boot, and an outdated one can freeze /etc/pve on all nodes";
 

@@ -12,7 +12,7 @@ interface Underlay {
 
 /**
  * Describes the parts of the host's own network that are in 100.64.0.0/10. tailscaled's firewall drops packets from
- * that range unless they come through the tunnel (docs/facts/tailscale.md#packet-filter).
+ * that range unless they come through the tunnel (docs/dev/facts/tailscale.md#packet-filter).
  */
 export function inProvidersNat({ addresses, gateways, resolvers, ownTailnet }: Underlay): string[] {
   return [

@@ -11,7 +11,7 @@ const OUTAGE_S = 120;
 const EDGE_S = 120;
 
 /**
- * Counts the link failures and token timeouts in corosync's log (docs/facts/corosync.md#tools-and-log-lines), except those
+ * Counts the link failures and token timeouts in corosync's log (docs/dev/facts/corosync.md#tools-and-log-lines), except those
  * around the beginning and the end of an outage.
  *
  * knet does not always log that a link is up, so `rings` has the lines about membership changes. It is undefined if they

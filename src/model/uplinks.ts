@@ -47,12 +47,12 @@ export type Uplinks = z.output<typeof uplinksJson>;
 export const NO_UPLINKS: Uplinks = { schemaVersion: 1, lines: {}, ways: [] };
 
 /**
- * The share of the uplink that is used. The rest keeps the router's queue empty (docs/evidence/README.md). htb adds the
+ * The share of the uplink that is used. The rest keeps the router's queue empty (docs/dev/evidence/README.md). htb adds the
  * tunnel's overhead only once to packets that arrive merged, so up to 96 % goes over the wire.
  */
 const USED = 0.92;
 
-/** The share of a link's rate that a transfer gets (docs/evidence/README.md). */
+/** The share of a link's rate that a transfer gets (docs/dev/evidence/README.md). */
 export const USABLE_SHARE = 0.83;
 
 /** The limits of a node in kbit/s: in total, and towards each other node. */

@@ -89,7 +89,7 @@ function formatNeeded(needed: readonly string[]): string {
 
 /**
  * A node that runs HA resources reboots itself about a minute after it loses quorum
- * (docs/facts/proxmox.md#high-availability). In a cluster without a spare vote, such as two nodes without a QDevice, HA
+ * (docs/dev/facts/proxmox.md#high-availability). In a cluster without a spare vote, such as two nodes without a QDevice, HA
  * therefore turns the failure of one node into an outage of the others.
  */
 

@@ -7,7 +7,7 @@ import type { RunResult } from "../host/run.ts";
 
 /**
  * The timeout for Proxmox's own programs, which load much of Proxmox at every start. On busy hosts pvesh took up to 60
- * s, and ha-manager 30 s (docs/facts/proxmox.md#slow-answers).
+ * s, and ha-manager 30 s (docs/dev/facts/proxmox.md#slow-answers).
  */
 export const PROXMOX_MS = 120_000;
 
@@ -25,7 +25,7 @@ export async function ask(reader: Reader, argv: Argv): Promise<RunResult> {
 
 /**
  * Returns the answer of `pvesh get`, validated by the schema. It asks for JSON, because the text format is a table that
- * prints nothing for an empty list (docs/facts/proxmox.md#rest-api). Throws E_COMMAND_FAILED or E_COMMAND_TIMEOUT.
+ * prints nothing for an empty list (docs/dev/facts/proxmox.md#rest-api). Throws E_COMMAND_FAILED or E_COMMAND_TIMEOUT.
  */
 export async function pveshGet<T extends z.ZodType>(
   reader: Reader,

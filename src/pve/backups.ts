@@ -6,7 +6,7 @@ import { COPY_DATABASE, DATABASE, LOST_LOG } from "../host/pve-database.ts";
 import type { Failure } from "../host/run.ts";
 import { runOrThrow } from "../host/run.ts";
 
-/** The paths outside /etc/pve that a join replaces (measured: docs/facts/proxmox.md#what-a-join-replaces). */
+/** The paths outside /etc/pve that a join replaces (measured: docs/dev/facts/proxmox.md#what-a-join-replaces). */
 const REPLACED_BY_JOIN = [
   "/etc/corosync",
   "/var/lib/corosync",

@@ -9,7 +9,7 @@ export const DATACENTER_CFG = "/etc/pve/datacenter.cfg";
 
 /**
  * This `migration` setting uses the tailnet without SSH, because the tunnel already encrypts. Replication follows it
- * unless it has its own setting (docs/facts/proxmox.md#migration-and-replication).
+ * unless it has its own setting (docs/dev/facts/proxmox.md#migration-and-replication).
  */
 export const THROUGH_TUNNEL = "type=insecure,network=100.64.0.0/10";
 
@@ -51,7 +51,7 @@ export async function setMigration(host: Host, value: string, undo: string): Pro
 /**
  * Explains why a node does not fit a migration network, or returns undefined if it does. Proxmox needs exactly one
  * address in that network on each node, and refuses all migrations to a node with two
- * (docs/facts/proxmox.md#migration-and-replication).
+ * (docs/dev/facts/proxmox.md#migration-and-replication).
  */
 export function describeUnfitMigration(
   name: string,

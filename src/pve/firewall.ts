@@ -7,7 +7,7 @@ export function hostFirewallPath(node: string): string {
   return `/etc/pve/nodes/${node}/host.fw`;
 }
 
-/** The settings of a firewall file that decide who may reach a node's own services (docs/facts/proxmox.md#firewall). */
+/** The settings of a firewall file that decide who may reach a node's own services (docs/dev/facts/proxmox.md#firewall). */
 export interface FirewallFile {
   /** This is undefined if the file does not set it. */
   readonly enabled: boolean | undefined;
@@ -108,7 +108,7 @@ export interface Firewall {
 
 /**
  * Returns the sessions that the firewall would block. Proxmox automatically allows the network of the node's address,
- * but a tailnet address has no such network, so only the rules and the set `management` count (docs/facts/proxmox.md#firewall).
+ * but a tailnet address has no such network, so only the rules and the set `management` count (docs/dev/facts/proxmox.md#firewall).
  */
 export function lockedOut(firewall: Firewall, sessions: readonly AdminSession[]): AdminSession[] {
   if (!dropsByDefault(firewall)) return [];

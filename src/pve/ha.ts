@@ -36,7 +36,7 @@ export interface Ha {
   move(guest: GuestId, target: string, way: "migrate" | "relocate"): Promise<void>;
   /**
    * Stops or starts a node's local resource manager. While it is stopped, the master freezes the node's services under
-   * every `shutdown_policy` (docs/facts/proxmox.md#reboots). Throws what `failure` makes.
+   * every `shutdown_policy` (docs/dev/facts/proxmox.md#reboots). Throws what `failure` makes.
    */
   switchLrm(node: Host, verb: "stop" | "start", failure: Failure): Promise<void>;
   /** See `withHaDisarmed`. */

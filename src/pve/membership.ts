@@ -9,7 +9,7 @@ import type { ClusterStatus } from "./types.ts";
 
 /** Text that is safe to show on a terminal: it is short, and has no control characters. */
 export const printable = z.string().regex(/^[\x20-\x7e]{0,64}$/);
-/** Source: docs/facts/proxmox.md#name-and-address. */
+/** Source: docs/dev/facts/proxmox.md#name-and-address. */
 export const nodeName = z.string().regex(/^[a-zA-Z0-9](?:[a-zA-Z0-9-]{0,61}[a-zA-Z0-9])?$/);
 
 /** Combines corosync.conf with what pmxcfs and corosync report. */
@@ -43,7 +43,7 @@ export function describeCluster(
 
 /**
  * Counts the guests and templates in all node directories. Any of them makes pvecm refuse a join
- * (docs/facts/proxmox.md#join-refusals).
+ * (docs/dev/facts/proxmox.md#join-refusals).
  */
 export async function countGuests(reader: Reader): Promise<number> {
   const nodes = await reader.list("/etc/pve/nodes");
@@ -58,7 +58,7 @@ export async function countRunning(reader: Reader): Promise<number> {
   return (await listRunning(reader)).length;
 }
 
-/** Returns the VMIDs of the guests that run on this host (docs/facts/proxmox.md#virtual-machines). */
+/** Returns the VMIDs of the guests that run on this host (docs/dev/facts/proxmox.md#virtual-machines). */
 export async function listRunning(reader: Reader): Promise<string[]> {
   const [vms, containers] = await Promise.all([
     reader.list("/run/qemu-server"),
@@ -95,7 +95,7 @@ export async function isOnline(reader: Reader, node: string): Promise<boolean> {
 
 /**
  * Whether Proxmox would refuse to start a guest for lack of quorum. Until corosync runs, .members looks like that of a
- * standalone host (docs/facts/no-quorum.md#what-proxmox-does). It is false while /etc/pve is not mounted.
+ * standalone host (docs/dev/facts/no-quorum.md#what-proxmox-does). It is false while /etc/pve is not mounted.
  */
 export async function lacksQuorum(reader: Pick<Reader, "text">): Promise<boolean> {
   const cluster = (await readMembers(reader))?.cluster;
@@ -118,7 +118,7 @@ interface Members {
   >;
 }
 
-/** Returns undefined if the text is not that of .members (docs/facts/proxmox.md#cluster-file-system). */
+/** Returns undefined if the text is not that of .members (docs/dev/facts/proxmox.md#cluster-file-system). */
 export function parseMembers(text: string): Members | undefined {
   const parsed = membersJson.safeParse(parseJson(text));
   if (!parsed.success) return undefined;

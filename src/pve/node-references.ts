@@ -1,5 +1,5 @@
 /**
- * Where a standalone host's files name the host (docs/facts/proxmox.md#renaming-a-host). Only these fields change,
+ * Where a standalone host's files name the host (docs/dev/facts/proxmox.md#renaming-a-host). Only these fields change,
  * because "pve" is also the name of a volume group and of a realm.
  */
 

@@ -70,13 +70,13 @@ interface PveVersion {
   readonly version: string;
 }
 
-/** Parses the output of `pveversion`, or returns undefined for any other text (docs/facts/proxmox.md#versions). */
+/** Parses the output of `pveversion`, or returns undefined for any other text (docs/dev/facts/proxmox.md#versions). */
 export function parsePveVersion(text: string): PveVersion | undefined {
   const match = unix(/^pve-manager\/((\d+)\.[\d.-]+)\/[0-9a-f]{8,64}\b/m).exec(text);
   return match ? { version: match[1] ?? "", major: Number(match[2]) } : undefined;
 }
 
-/** Whether Proxmox accepts this as a node name. It preserves upper case (docs/facts/proxmox.md#name-and-address). */
+/** Whether Proxmox accepts this as a node name. It preserves upper case (docs/dev/facts/proxmox.md#name-and-address). */
 export function isNodeName(name: string): boolean {
   return /^[a-zA-Z0-9]([a-zA-Z0-9-]*[a-zA-Z0-9])?$/.test(name);
 }
@@ -94,7 +94,7 @@ export async function readNodeVersion(
 
 /**
  * Returns the paths that an earlier cluster has left on a standalone host. They make pvecm refuse a join
- * (docs/facts/proxmox.md#join-refusals, docs/facts/proxmox.md#leaving-a-cluster).
+ * (docs/dev/facts/proxmox.md#join-refusals, docs/dev/facts/proxmox.md#leaving-a-cluster).
  */
 export async function readLeftovers(reader: Reader, node: string): Promise<string[]> {
   const [files, nodes] = await Promise.all([readCorosyncFiles(reader), reader.list("/etc/pve/nodes")]);
@@ -110,7 +110,7 @@ export async function readCorosyncFiles(reader: Reader): Promise<string[]> {
 
 /**
  * Returns the address to which pmxcfs resolved its own name at its last start, or undefined if its log does not say. It
- * keeps that address until it is restarted, even if /etc/hosts changes (docs/facts/proxmox.md#versions).
+ * keeps that address until it is restarted, even if /etc/hosts changes (docs/dev/facts/proxmox.md#versions).
  */
 export async function readPublishedAddress(reader: Reader, node: string): Promise<string | undefined> {
   return parsePublishedAddress(await readPmxcfsJournal(reader), node);

@@ -13,12 +13,12 @@ export async function readPmxcfsJournal(reader: Reader): Promise<string> {
   return (await reader.run(argv, { timeoutMs: 15_000 })).stdout;
 }
 
-/** Whether the log shows a failed write to the database since pmxcfs started (docs/facts/proxmox.md#a-full-disk). */
+/** Whether the log shows a failed write to the database since pmxcfs started (docs/dev/facts/proxmox.md#a-full-disk). */
 export function hasFailedToWrite(journal: string): boolean {
   return journal.lastIndexOf("[database] crit:") > journal.lastIndexOf("Started pve-cluster");
 }
 
-/** A healthy pmxcfs is back in its process group within this time (docs/facts/proxmox.md#a-full-disk). */
+/** A healthy pmxcfs is back in its process group within this time (docs/dev/facts/proxmox.md#a-full-disk). */
 export const REJOIN_MS = 8_000;
 
 /** Whether pmxcfs has stopped accepting changes. `id` is the host's node ID, or undefined if it is standalone. */
@@ -69,7 +69,7 @@ export function hasLeftGroup(groups: string, id: number): boolean {
   return parseGroup(groups, "pve_kvstore_v1").includes(id) && !parseGroup(groups).includes(id);
 }
 
-/** A write that meets a loss of quorum makes pmxcfs leave its group for some seconds (docs/facts/proxmox.md#a-full-disk). */
+/** A write that meets a loss of quorum makes pmxcfs leave its group for some seconds (docs/dev/facts/proxmox.md#a-full-disk). */
 export function isRejoining(journal: string): boolean {
   return (
     journal.lastIndexOf("received write while not quorate") > journal.lastIndexOf("[dcdb] notice: members:")
@@ -78,7 +78,7 @@ export function isRejoining(journal: string): boolean {
 
 /**
  * Returns how long pmxcfs has been waiting for the state of all nodes, from its log with Unix timestamps. Nobody can
- * write to /etc/pve while it waits (docs/facts/proxmox.md#after-a-split).
+ * write to /etc/pve while it waits (docs/dev/facts/proxmox.md#after-a-split).
  */
 export function waitingMs(journal: string, nowMs: number): number | undefined {
   let since: number | undefined;

@@ -16,7 +16,7 @@ interface PublishAddressSpec {
   readonly renewCertificate: boolean;
 }
 
-/** Restarts pmxcfs, which resolves its own name only at its start (docs/facts/proxmox.md#name-and-address). */
+/** Restarts pmxcfs, which resolves its own name only at its start (docs/dev/facts/proxmox.md#name-and-address). */
 export function publishAddress({ node, address, renewCertificate }: PublishAddressSpec): Step {
   const certificate = renewCertificate ? "; renew the node's certificate and restart the web interface" : "";
   return {
@@ -73,7 +73,7 @@ const failure: Failure = (command, likely) =>
 
 /**
  * Waits until Proxmox's own tools get an answer from pmxcfs. For some seconds after its restart they all fail
- * with "ipcc_send_rec[1] failed: Connection refused" (docs/facts/proxmox.md#while-pmxcfs-is-down). Throws E_PVE_DOWN.
+ * with "ipcc_send_rec[1] failed: Connection refused" (docs/dev/facts/proxmox.md#while-pmxcfs-is-down). Throws E_PVE_DOWN.
  */
 export async function untilProxmoxAnswers(reader: Reader): Promise<void> {
   const argv = ["pvesh", "get", "/version", "--output-format", "json"] as const;

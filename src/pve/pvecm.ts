@@ -65,7 +65,7 @@ export interface JoinOutput {
   readonly complaints: readonly string[];
 }
 
-/** Parses what `pvecm add` has printed so far (docs/facts/proxmox.md#join-refusals). */
+/** Parses what `pvecm add` has printed so far (docs/dev/facts/proxmox.md#join-refusals). */
 export function readJoinOutput(stdout: string, stderr = ""): JoinOutput {
   const lines = stdout.split("\n").map((line) => line.trim());
   const has = (mark: string) => lines.some((line) => line.includes(mark));
@@ -108,7 +108,7 @@ interface ListedNode {
 /**
  * Removes an offline or separated node from the cluster's configuration. pvecm identifies nodes by name, and two hosts
  * can have the same one, so only an entry with this address is removed. The last of two nodes first has to expect a
- * single vote, because nothing can be written without quorum. Throws E_DELNODE (docs/facts/proxmox.md#removing-a-node).
+ * single vote, because nothing can be written without quorum. Throws E_DELNODE (docs/dev/facts/proxmox.md#removing-a-node).
  */
 export async function removeNode(remainingNode: Host, node: ListedNode): Promise<void> {
   const change = { what: `pvecm delnode ${node.name}`, undo: `tailmox up on ${node.name}` };

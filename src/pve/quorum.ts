@@ -15,7 +15,7 @@ export interface PvecmStatus {
   readonly ringId: string;
   /**
    * This node's QDevice flags, such as "A,V,NMW" (alive, voting, no master-wins), or undefined if it knows of no
-   * QDevice. corosync still shows them after the QDevice was removed (docs/facts/proxmox.md#third-vote).
+   * QDevice. corosync still shows them after the QDevice was removed (docs/dev/facts/proxmox.md#third-vote).
    */
   readonly device: string | undefined;
   /** The QDevice flags that each online node has reported, by node ID. */
@@ -24,7 +24,7 @@ export interface PvecmStatus {
 
 /**
  * Returns undefined if the text has no quorum section, because corosync is down or the host is standalone. The exit
- * status does not help, since 2 means both "standalone" and "not quorate" (docs/facts/proxmox.md#cluster-status).
+ * status does not help, since 2 means both "standalone" and "not quorate" (docs/dev/facts/proxmox.md#cluster-status).
  */
 export function parsePvecmStatus(text: string): PvecmStatus | undefined {
   const value = (label: string) =>

@@ -48,7 +48,7 @@ export async function connect(here: Host, { name, address, key }: NodeAddress): 
   return accepted && here.ssh({ name, address, key: accepted });
 }
 
-/** Returns the host key that Proxmox has recorded for a node (docs/facts/proxmox.md#ssh-between-members). */
+/** Returns the host key that Proxmox has recorded for a node (docs/dev/facts/proxmox.md#ssh-between-members). */
 export async function recordedHostKey(here: Reader, name: string): Promise<HostKey | undefined> {
   return parseKnownHost((await here.text(knownHostsFile(name))) ?? "", name);
 }

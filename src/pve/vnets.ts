@@ -1,4 +1,4 @@
-/** The VNets of Proxmox's SDN. Each is a bridge on every node of its zone (docs/facts/guest-network.md#sdn). */
+/** The VNets of Proxmox's SDN. Each is a bridge on every node of its zone (docs/dev/facts/guest-network.md#sdn). */
 
 import { isOn, listOf, type Section, setting } from "./files/section-file.ts";
 

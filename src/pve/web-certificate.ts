@@ -16,7 +16,7 @@ export const CERTIFICATE = {
   set: `${FOLDER}/set.pem`,
 } as const;
 
-/** The path of a custom certificate for pveproxy (docs/facts/proxmox.md#certificates). */
+/** The path of a custom certificate for pveproxy (docs/dev/facts/proxmox.md#certificates). */
 export function proxyCertificatePath(node: string): string {
   return `/etc/pve/nodes/${node}/pveproxy-ssl.pem`;
 }
@@ -73,7 +73,7 @@ export function daysLeft(pem: string): number | undefined {
   return certificate && daysUntil(new Date(certificate.untilMs));
 }
 
-/** Whether the node's own certificate lists this address (docs/facts/proxmox.md#certificates). */
+/** Whether the node's own certificate lists this address (docs/dev/facts/proxmox.md#certificates). */
 export async function isCertifiedFor(
   reader: Pick<Reader, "text">,
   { node, address }: { readonly node: string; readonly address: string },

@@ -35,7 +35,7 @@ export async function changeStorage(
   );
 }
 
-/** udev opens a volume for a moment whenever it appears or was written to (docs/facts/zfs.md#busy-datasets). */
+/** udev opens a volume for a moment whenever it appears or was written to (docs/dev/facts/zfs.md#busy-datasets). */
 const BUSY_MS = 10_000;
 
 /** ZFS may also call a snapshot with a hold busy, and waiting does not help there. */

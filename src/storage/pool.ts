@@ -25,7 +25,7 @@ export interface Usage {
 /** By the names of volumes and of their parents. */
 export type Usages = ReadonlyMap<string, Usage>;
 
-/** With this much free, ZFS takes a snapshot or makes a clone (docs/facts/zfs.md#full-pools). */
+/** With this much free, ZFS takes a snapshot or makes a clone (docs/dev/facts/zfs.md#full-pools). */
 export const SNAPSHOT_BYTES = 1e6;
 
 /** How ZFS reports a full pool or a quota. */

@@ -7,7 +7,7 @@ export type Credential =
   | { readonly kind: "token"; readonly token: string }
   | { readonly kind: "oauth"; readonly clientId: string; readonly clientSecret: string };
 
-/** What a text is by its form (docs/facts/tailscale.md#tags-and-keys). Each name completes "it is ...". */
+/** What a text is by its form (docs/dev/facts/tailscale.md#tags-and-keys). Each name completes "it is ...". */
 const KINDS = {
   auth: "an auth key, which logs hosts in but gives no access to the API",
   api: "an API token",
@@ -84,7 +84,7 @@ function whyNoAuthKey(key: string, loginServer: string | undefined): string | un
 
 /**
  * Parses an API token, an OAuth client secret, or a client ID and its secret on two lines. Throws E_API_CREDENTIALS,
- * whose message never contains the text. Source: docs/facts/tailscale.md#control-api.
+ * whose message never contains the text. Source: docs/dev/facts/tailscale.md#control-api.
  */
 export function parseCredential(text: string, source = "the credential"): Credential {
   const lines = keyLines(text);

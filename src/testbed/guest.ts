@@ -123,7 +123,7 @@ export function agentTransport(name: string, vmid: number, carrier: Writer): Wri
     }
     return {
       ...base,
-      // qm exits with 0 whatever the command's own status is (docs/facts/proxmox.md#virtual-machines).
+      // qm exits with 0 whatever the command's own status is (docs/dev/facts/proxmox.md#virtual-machines).
       exitCode: answer.exited ? (answer.exitcode ?? null) : null,
       stdout: answer["out-data"] ?? "",
       stderr: answer["err-data"] ?? "",
@@ -138,14 +138,14 @@ const PATH = "PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 /** The dot keeps the shell from removing an argument's trailing newlines. */
 const UNESCAPE = `for arg; do shift; arg=$(printf %b. "$arg"); set -- "$@" "\${arg%.}"; done; exec "$@"`;
 
-/** qm garbles other characters (docs/facts/proxmox.md#virtual-machines), so their bytes travel as octal escapes. */
+/** qm garbles other characters (docs/dev/facts/proxmox.md#virtual-machines), so their bytes travel as octal escapes. */
 function inAscii(argv: readonly string[]): readonly string[] {
   if (!/\P{ASCII}/u.test(argv.join(""))) return argv;
   const octal = (char: string) => [...Buffer.from(char)].map((byte) => `\\0${byte.toString(8)}`).join("");
   return ["sh", "-c", UNESCAPE, "sh", ...argv.map((arg) => arg.replace(/\\|\P{ASCII}/gu, octal))];
 }
 
-/** qm prints each byte of the output as a character of its own (docs/facts/proxmox.md#virtual-machines). */
+/** qm prints each byte of the output as a character of its own (docs/dev/facts/proxmox.md#virtual-machines). */
 const outputJson = z.string().transform((bytes) => textOf(Buffer.from(bytes, "latin1")));
 
 const execJson = z.object({

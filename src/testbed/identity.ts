@@ -19,7 +19,7 @@ export interface Identity {
 /**
  * Makes a clone a distinct host from its next boot on. It replaces Tailscale's state, the machine ID, the SSH host
  * keys, the hostname, /etc/hosts and the node's directory in /etc/pve, and authorizes `rootKey`. Root's own keys stay,
- * because the clones of a template may log in to each other (docs/facts/proxmox.md#virtual-machines).
+ * because the clones of a template may log in to each other (docs/dev/facts/proxmox.md#virtual-machines).
  */
 export async function giveIdentity(
   inside: Host,
@@ -119,7 +119,7 @@ async function newMachineId(writer: Writer): Promise<void> {
 async function renameNode(writer: Writer, name: string): Promise<void> {
   await runInVm(writer, ["systemctl", "restart", "pve-cluster"], { timeoutMs: 120_000 });
   // pmxcfs may take a moment to become writable. Creating the certificates also creates the directory
-  // (docs/facts/proxmox.md#certificates).
+  // (docs/dev/facts/proxmox.md#certificates).
   const nodes = await poll(60_000, 1_000, async () => {
     await createMissingCertificate(writer);
     const now = await writer.list("/etc/pve/nodes");
@@ -174,7 +174,7 @@ function hasGuests(node: string): UserError {
 
 /**
  * Replaces a hostname, plain or qualified, in the text of /etc/hosts. If the name is missing, it adds a line with the
- * address, without which pmxcfs does not start (docs/facts/proxmox.md#name-and-address).
+ * address, without which pmxcfs does not start (docs/dev/facts/proxmox.md#name-and-address).
  */
 export function renameInHosts(text: string, old: string, name: string, address: string | undefined): string {
   let found = false;

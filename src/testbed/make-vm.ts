@@ -133,7 +133,7 @@ async function setVm(
   });
 }
 
-/** The options of `qm create` for a nested Proxmox host (docs/facts/proxmox.md#virtual-machines). */
+/** The options of `qm create` for a nested Proxmox host (docs/dev/facts/proxmox.md#virtual-machines). */
 function hardware({ memoryMiB, cores, bridge, acceptNoNested }: CreateOptions, uuid: string): string[] {
   return [
     ...["--memory", String(memoryMiB), "--cores", String(cores)],
@@ -143,7 +143,7 @@ function hardware({ memoryMiB, cores, bridge, acceptNoNested }: CreateOptions, u
   ];
 }
 
-/** Nesting needs the host's CPU. Without nesting, any type will do that can run tailmox (docs/facts/hosts.md#cpu). */
+/** Nesting needs the host's CPU. Without nesting, any type will do that can run tailmox (docs/dev/facts/hosts.md#cpu). */
 function cpuOption(type: string, acceptNoNested: boolean): string[] {
   if (!acceptNoNested) return type === "host" ? [] : ["--cpu", "host"];
   return BELOW_V2.test(type || "kvm64") ? ["--cpu", "x86-64-v2"] : [];

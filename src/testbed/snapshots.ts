@@ -11,7 +11,7 @@ export interface Rollback {
   readonly to: Snapshot;
   /**
    * The testbed's newer snapshots, newest first. ZFS cannot roll back past them
-   * (docs/facts/proxmox.md#virtual-machines).
+   * (docs/dev/facts/proxmox.md#virtual-machines).
    */
   readonly remove: readonly Snapshot[];
 }

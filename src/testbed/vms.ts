@@ -187,7 +187,7 @@ const markJson = z.object({
 /**
  * The marker that identifies a test VM. It is stored in the VM's description, so that neither exists without the other.
  * Clones and rollbacks copy descriptions, so a marker counts only on the VM that it names
- * (docs/testbed.md#how-test-vms-are-identified).
+ * (docs/howto/install.md#how-test-vms-are-identified).
  */
 export type Mark = z.infer<typeof markJson>;
 

@@ -68,7 +68,7 @@ async function cephObjection(host: Reader): Promise<Objection | undefined> {
       const argv = ["ceph", kind, "ok-to-stop", ...ids, ...FLAGS] as const;
       const { exitCode, stderr } = await host.run(argv, { timeoutMs: CEPH_MS });
       if (exitCode === 0) return undefined;
-      // Ceph misspells this reason (docs/facts/hosts.md#ceph).
+      // Ceph misspells this reason (docs/dev/facts/hosts.md#ceph).
       if (/insuffici?ent standby/.test(stderr))
         return noStandby(host, conf, Object.values(daemons.mds).flat());
       const tooFew = /not enough monitors/.test(stderr) ? await tooFewMonitors(host, ids) : undefined;

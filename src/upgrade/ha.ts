@@ -2,7 +2,7 @@
  * Keeps HA's `shutdown_policy` from affecting a reboot. With "failover", HA would restart the node's guests elsewhere from their
  * replicas; with "migrate", the shutdown can wait forever. The policy is applied by the node's LRM, so that is stopped
  * beforehand, which freezes the node's services under every policy. The next boot thaws them, and HA starts the guests
- * even if tailmox is not run again (docs/facts/proxmox.md#reboots).
+ * even if tailmox is not run again (docs/dev/facts/proxmox.md#reboots).
  */
 import { UserError } from "../errors.ts";
 import type { Host, Reader } from "../host/host.ts";

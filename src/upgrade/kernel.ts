@@ -1,7 +1,7 @@
 /**
  * A new kernel is booted on trial. The running kernel is pinned as the default and the new one for the next boot only;
  * without the first pin the default would be the newest kernel, and a power cycle would change nothing. Both pins are
- * removed once the node is back in the cluster (docs/facts/proxmox.md#reboots).
+ * removed once the node is back in the cluster (docs/dev/facts/proxmox.md#reboots).
  */
 import { UserError } from "../errors.ts";
 import type { Host, Reader, Writer } from "../host/host.ts";

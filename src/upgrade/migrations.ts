@@ -52,7 +52,7 @@ export async function planEvacuation(
   );
 }
 
-/** The nodes from which Proxmox would not migrate a guest back to `home` (docs/facts/proxmox.md#guest-identity). */
+/** The nodes from which Proxmox would not migrate a guest back to `home` (docs/dev/facts/proxmox.md#guest-identity). */
 function findOneWayNodes({ members }: InspectedCluster, home: string, packages: readonly Update[]): string[] {
   const versionOf = (node: string) => members.find(({ name }) => name === node)?.packages.get("pve-manager");
   const updated = packages.find(({ name }) => name === "pve-manager")?.to ?? versionOf(home);

@@ -1,4 +1,4 @@
-/** Decides whether a node will reach the cluster again after a reboot (docs/facts/proxmox.md#reboots). */
+/** Decides whether a node will reach the cluster again after a reboot (docs/dev/facts/proxmox.md#reboots). */
 
 import { UserError } from "../errors.ts";
 import { lastLines } from "../format.ts";

@@ -1,6 +1,6 @@
 /**
  * The guests that a node needs for its connection. tailmox cannot stop or start them without cutting that connection,
- * so it leaves both to the node's own shutdown and boot (docs/upgrade.md#a-router-or-dns-server-that-runs-as-a-guest).
+ * so it leaves both to the node's own shutdown and boot (docs/howto/upgrade.md#a-router-or-dns-server-that-runs-as-a-guest).
  */
 
 import { UserError } from "../errors.ts";

@@ -34,7 +34,7 @@ export const published = z
 /**
  * Where an answer breaks the schema of what a call returns, in Proxmox's dialect. Numbers may be texts of
  * digits, truths are 0 and 1: Proxmox does not convert what its configuration files hold
- * (docs/facts/proxmox.md#rest-api).
+ * (docs/dev/facts/proxmox.md#rest-api).
  */
 export function violations(value: unknown, schema: unknown, path = "data"): string[] {
   const rules = schemaNode.parse(schema ?? {});

@@ -29,7 +29,7 @@ export interface Story {
   readonly before: readonly string[];
   readonly actions: readonly Action[];
   readonly needsBothNodes?: boolean;
-  /** New disks take the place of the old ones, whose replicas tailmox keeps on purpose (docs/restore-points.md). */
+  /** New disks take the place of the old ones, whose replicas tailmox keeps on purpose (docs/howto/restore-points.md). */
   readonly keepsReplica?: boolean;
 }
 

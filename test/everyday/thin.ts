@@ -43,7 +43,7 @@ export function leftoversOnThin(sim: Simulator, play: Play): string[] {
 }
 
 /**
- * Proxmox gives a new disk no number that one of our versions has in its name (docs/facts/proxmox.md). This names each
+ * Proxmox gives a new disk no number that one of our versions has in its name (docs/dev/facts/proxmox.md). This names each
  * disk after its slot instead.
  */
 export function withoutDiskNumbers(lines: readonly string[]): string[] {

@@ -64,7 +64,7 @@ test("it builds and installs despite the enterprise repository, leaves no tools,
   expect(await host.output(tailmox, "--version")).toBe(`tailmox ${version}\n`);
   await expectNoTraces(host);
 
-  await appendFile(join(clone, "docs/install.md"), "\nA later commit.\n");
+  await appendFile(join(clone, "docs/howto/install.md"), "\nA later commit.\n");
   await commit("2026-01-03T00:00:00Z");
   expect(await install(host)).toMatchObject({ exitCode: 0 });
   expect(await host.version()).toBe(manifest.version.replace("-dev", "~dev.20260103000000"));

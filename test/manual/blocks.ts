@@ -1,4 +1,4 @@
-/** Reads the console blocks of a page of the manual, and writes output into them (docs/contributing.md#output-in-the-manual). */
+/** Reads the console blocks of a page of the manual, and writes output into them (docs/dev/contributing.md#output-in-the-manual). */
 import { join } from "node:path";
 import { Glob } from "bun";
 import { projectDir } from "../../lab/paths.ts";
@@ -33,7 +33,7 @@ export interface Action {
 
 /** Paths from the project's root. */
 export function manualPages(): string[] {
-  return ["README.md", "SECURITY.md", ...[...new Glob("docs/*.md").scanSync(projectDir)].sort()];
+  return ["README.md", "SECURITY.md", ...[...new Glob("docs/*/*.md").scanSync(projectDir)].sort()];
 }
 
 const PROMPT = /^root@([\w-]+):~# (\S.*)$/;

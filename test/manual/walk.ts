@@ -1,4 +1,4 @@
-/** Follows the pages of the manual in a lab (docs/contributing.md#output-in-the-manual). */
+/** Follows the pages of the manual in a lab (docs/dev/contributing.md#output-in-the-manual). */
 import { readFile } from "node:fs/promises";
 import { join } from "node:path";
 import { entering } from "../../lab/machines/exec.ts";
@@ -12,8 +12,8 @@ import { ACTIONS } from "./story.ts";
 import { openingLinks, saveShownPolicy } from "./tailnet.ts";
 import { runOnTerminal } from "./terminal.ts";
 
-const FIRST = ["docs/setup-stages.md"];
-const LAST = ["docs/failover.md", "docs/restore.md"];
+const FIRST = ["docs/howto/setup-stages.md"];
+const LAST = ["docs/guide/failover.md", "docs/guide/restore.md"];
 
 /** The blocks of all pages in between change nothing, and see the healthy cluster that setup leaves. */
 export function pagesInOrder(): string[] {

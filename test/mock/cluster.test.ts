@@ -10,7 +10,7 @@ import { standaloneHosts } from "./cluster/standalone.ts";
 import { webServer } from "./cluster/web.ts";
 
 /**
- * docs/facts/proxmox.md, as far as no recording shows it, on the life of one cluster:
+ * docs/dev/facts/proxmox.md, as far as no recording shows it, on the life of one cluster:
  * each chapter goes on where the one before ended.
  */
 describeLab("a cluster of mock hosts", () => {

@@ -22,7 +22,7 @@ interface Folders {
 /**
  * By success, by which stream says something, by its words, and by the shape of JSON. Which number a failure
  * has is what errno happened to be: the real programs end otherwise from one run to the next
- * (docs/facts/proxmox.md#exit-codes-lie). What a success says on stderr nobody reads.
+ * (docs/dev/facts/proxmox.md#exit-codes-lie). What a success says on stderr nobody reads.
  */
 function compare(real: Recording, ours: Recording): string[] {
   const [shape, other] = [shapeOf(parseJson(real.stdout)), shapeOf(parseJson(ours.stdout))];

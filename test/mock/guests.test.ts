@@ -7,7 +7,7 @@ import { fixtureOf } from "../scenarios/fixture.ts";
 import { fillHost } from "../scenarios/own-config.ts";
 import { eventually, type TestHost, trioForTests, untilReady } from "./hosts.ts";
 
-/** docs/facts/proxmox.md#joining-with-guests: pve3, which has been in use, joins pve1 and keeps its guests. */
+/** docs/dev/facts/proxmox.md#joining-with-guests: pve3, which has been in use, joins pve1 and keeps its guests. */
 describeLab("a host with guests", () => {
   const { plan, pve1, pve3 } = trioForTests("mock-guests");
   let guests: string;

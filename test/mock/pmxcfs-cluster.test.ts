@@ -40,7 +40,7 @@ describeLab("/etc/pve of a cluster of three", () => {
   test("starts from corosync.conf alone, and every member publishes the address of its own name", async () => {
     for (const host of plan.hosts) {
       // A member's address comes by a message of its own, after the membership
-      // (docs/facts/proxmox.md#cluster-file-system).
+      // (docs/dev/facts/proxmox.md#cluster-file-system).
       await until(host, "grep -c '\"ip\"' /etc/pve/.members", "3");
       const said = await members(host);
       expect(said).toMatchObject({
@@ -242,7 +242,7 @@ describeLab("/etc/pve of a cluster of three", () => {
     await must(plan, two, "echo powerful >/etc/pve/powerful; sync; echo late >/etc/pve/unsynced");
     await crashHost(plan, two);
     await cutRole(plan, two.name);
-    // Without quorum its systemd is not done for 80 s (docs/facts/proxmox.md#certificates).
+    // Without quorum its systemd is not done for 80 s (docs/dev/facts/proxmox.md#certificates).
     await bootHost(plan, two, undefined, 5_000);
     await until(two, "systemctl is-active pve-cluster", "active");
     expect(await must(plan, two, "cat /etc/pve/powerful")).toBe("powerful\n");

@@ -14,7 +14,7 @@ import { describeLab } from "../lab-only.ts";
 import { eventually } from "./hosts.ts";
 
 /**
- * docs/facts/proxmox.md#virtual-machines, on one host with a
+ * docs/dev/facts/proxmox.md#virtual-machines, on one host with a
  * template and one bay.
  */
 const NAME = "mock-qm";

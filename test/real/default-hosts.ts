@@ -1,4 +1,4 @@
-/** Two hosts as a typical owner has them before tailmox. To try it by hand: docs/lab.md#two-default-hosts. */
+/** Two hosts as a typical owner has them before tailmox. To try it by hand: docs/dev/lab.md#two-default-hosts. */
 
 import { readdir, readFile } from "node:fs/promises";
 import { join } from "node:path";

@@ -14,7 +14,7 @@ import { allowVotes, logInWitness } from "../scenarios/witness.ts";
 
 const REMAINING = ["pve1", "pve2"];
 
-/** Runs the blocks of docs/stolen-node.md. Each test continues the previous one. */
+/** Runs the blocks of docs/trouble/recovery.md. Each test continues the previous one. */
 describeLab("the manual's steps for a stolen node", () => {
   let lab: Fixture;
   let blocks: string[];
@@ -39,7 +39,7 @@ describeLab("the manual's steps for a stolen node", () => {
   const ring = () => lab.sh("pve1", "corosync-quorumtool -s | grep 'Ring ID'");
 
   beforeAll(async () => {
-    const page = await Bun.file(join(projectDir, "docs/stolen-node.md")).text();
+    const page = await Bun.file(join(projectDir, "docs/trouble/recovery.md")).text();
     blocks = [...page.matchAll(/```sh\n([^`]+)```/g)].map(([, block = ""]) => block);
 
     const third = { name: "pve3", site: "rented", tailscale: true };

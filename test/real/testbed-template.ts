@@ -1,6 +1,6 @@
 /**
  * The smallest guest that `tailmox testbed` accepts as a Proxmox host, because a whole one is too slow without KVM. Its
- * guest agent, sshd and pmxcfs are real. docs/lab.md names the packages that the root needs.
+ * guest agent, sshd and pmxcfs are real. docs/dev/lab.md names the packages that the root needs.
  */
 
 import { copyModules, scriptFile } from "./linux-guests.ts";

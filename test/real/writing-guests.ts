@@ -1,6 +1,6 @@
 /**
  * A VM and a container that boot from real volumes and keep counting on two disks, always on the first before the
- * second. After a boot, they continue where the second disk ends. docs/lab.md names the packages that the root needs.
+ * second. After a boot, they continue where the second disk ends. docs/dev/lab.md names the packages that the root needs.
  */
 
 import { expect } from "bun:test";

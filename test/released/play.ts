@@ -1,6 +1,6 @@
 /**
  * Plays a story on the simulator, and notes all that other programs and later releases can see of it. record.ts stores the
- * notes of a release, and the tests compare them with those of the present code. See docs/releasing.md#record-a-release.
+ * notes of a release, and the tests compare them with those of the present code. See docs/dev/releasing.md#record-a-release.
  */
 
 import { basename } from "node:path/posix";

@@ -1,4 +1,4 @@
-/** Records what a release stores and prints: node run.mjs test/released/record.ts COMMIT. See docs/releasing.md. */
+/** Records what a release stores and prints: node run.mjs test/released/record.ts COMMIT. See docs/dev/releasing.md. */
 
 import { existsSync, rmSync } from "node:fs";
 import { join } from "node:path";

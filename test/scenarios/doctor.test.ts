@@ -152,7 +152,7 @@ describeLab("tailmox doctor names first, and ends", () => {
   test("a member that slept through a change, also where it froze /etc/pve on all", async () => {
     const { plan } = fixture;
     // Whether it freezes is chance, so both are right: once it did in the first round, another time in none
-    // of four. It is more likely over a long way (docs/facts/proxmox.md#after-a-split).
+    // of four. It is more likely over a long way (docs/dev/facts/proxmox.md#after-a-split).
     for (const other of ["pve1", "pve2"]) await setLink(plan, other, "pve3", { rttMs: 200 });
     const seen = new Set<string>();
     for (let round = 0; round < 4 && !seen.has("frozen pve3"); round++) {

@@ -114,7 +114,7 @@ export function fixtureOf(plan: LabPlan): Fixture {
 
 /**
  * A shell command. HA's services write these files by themselves, and Proxmox each file by way of `NAME.tmp.PID`
- * (docs/facts/proxmox.md#high-availability). periods.pl sets its mark whenever a node is missing.
+ * (docs/dev/facts/proxmox.md#high-availability). periods.pl sets its mark whenever a node is missing.
  */
 export const PVE_DIGESTS =
   "find /etc/pve -path /etc/pve/priv/lock -prune -o -type f ! -name '.*' ! -name '*.tmp.*' " +
@@ -125,7 +125,7 @@ export const STARTABLE = "--memory 32 --kvm 0";
 
 /**
  * Expects that a VM which is made now on the first of these members is on its disk after a power cut of all of them:
- * whoever opens the database behind /etc/pve beside pmxcfs ends that (docs/facts/proxmox.md#the-database).
+ * whoever opens the database behind /etc/pve beside pmxcfs ends that (docs/dev/facts/proxmox.md#the-database).
  */
 export async function expectOnDisk(
   { plan, host, sh }: Fixture,

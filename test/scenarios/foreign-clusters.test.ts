@@ -85,7 +85,7 @@ describeLab("tailmox up on a third host, where the cluster", () => {
   }
 
   /**
-   * corosync.conf as an administrator edits it (docs/facts/proxmox.md#corosync-conf): a copy, a higher version, a
+   * corosync.conf as an administrator edits it (docs/dev/facts/proxmox.md#corosync-conf): a copy, a higher version, a
    * rename.
    */
   async function edit(sed: string): Promise<void> {

@@ -1,4 +1,4 @@
-/** What the scenarios and benchmarks of guest networks share: places to connect from, and checks (docs/lab.md#lans). */
+/** What the scenarios and benchmarks of guest networks share: places to connect from, and checks (docs/dev/lab.md#lans). */
 
 import { expect } from "bun:test";
 import { writeFile } from "node:fs/promises";

@@ -94,7 +94,7 @@ describeLab("hosts with guests become one cluster", () => {
   });
 });
 
-/** What a member keeps of a node that was added and removed: docs/facts/proxmox.md#removing-a-node. */
+/** What a member keeps of a node that was added and removed: docs/dev/facts/proxmox.md#removing-a-node. */
 function withoutTraces(digests: string): string {
   const kept = /corosync\.conf|authorized_keys|nodes\/pve3\/|known_hosts|\/etc\/pve\/priv\/lock/;
   return digests

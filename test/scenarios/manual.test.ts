@@ -30,7 +30,8 @@ describeLab("the manual, followed literally", () => {
 
   test("every command exits as its page says, and VM 100 ends up running on pve1 again", async () => {
     // That page ends by deleting the guest that the later tests need. test/real/restore.test.ts runs its commands.
-    for (const page of pagesInOrder().filter((one) => one !== "docs/restore.md")) await followPage(lab, page);
+    for (const page of pagesInOrder().filter((one) => one !== "docs/guide/restore.md"))
+      await followPage(lab, page);
 
     expect(await runningOn(lab, "pve1")).toEqual([100]);
     expect(await runningOn(lab, "pve2")).toEqual([]);
@@ -54,7 +55,7 @@ describeLab("the manual, followed literally", () => {
   });
 
   test("dissolving the cluster leaves two standalone hosts, and VM 100 running", async () => {
-    for (const command of await commandsUnder("uninstall", "2. Dissolve the cluster")) {
+    for (const command of await commandsUnder("guide/uninstall", "2. Dissolve the cluster")) {
       const [, line, host = ""] = /^(.+?) +# on (\w+)/.exec(command) ?? [];
       await lab.sh(host, `${line} --yes`);
     }

@@ -208,7 +208,7 @@ const TEST_TITLE = /^Test of the tailmox monitor on (\w+)$/;
 const OFF = ["monitor", "off", "--forget", "--yes"];
 const ON = ["monitor", "on", "--yes", "--after", "20s", "--webhook-file", "/root/webhook"];
 
-/** As vzdump leaves it (docs/facts/proxmox.md#backups): the lab has none. */
+/** As vzdump leaves it (docs/dev/facts/proxmox.md#backups): the lab has none. */
 const BACKUP_LOG = `mkdir -p /var/log/vzdump; cat > /var/log/vzdump/qemu-100.log <<'END'
 2025-12-20 01:00:03 INFO: creating vzdump archive '/mnt/pve/nas/dump/vzdump-qemu-100-2025_12_20-01_00_02.vma.zst'
 2025-12-20 01:05:00 INFO: Finished Backup of VM 100 (00:04:58)

@@ -36,7 +36,7 @@ export async function offerPackage(
 }
 
 /**
- * Gives a host a mock of the boot loader and of proxmox-boot-tool (docs/facts/proxmox.md#reboots), with kernel 9.8
+ * Gives a host a mock of the boot loader and of proxmox-boot-tool (docs/dev/facts/proxmox.md#reboots), with kernel 9.8
  * running. `uname -r` then prints what the boot loader chose at the last boot.
  */
 export async function mockBootLoader({ sh }: Fixture, host: string): Promise<void> {

@@ -56,7 +56,7 @@ describeLab("the QDevice follows the number of nodes", () => {
     expect(await fixture.sh("pve1", "corosync-quorumtool -s")).toMatch(
       RegExp(`Expected votes: +${votes}\\n`),
     );
-    // A single node loses quorum within the reload that takes its QDevice out (docs/facts/corosync.md#votes).
+    // A single node loses quorum within the reload that takes its QDevice out (docs/dev/facts/corosync.md#votes).
     const log = await fixture.sh("pve1", `journalctl -u corosync --since ${since}`);
     expect(log.match(/non-primary/g)?.length ?? 0).toBeLessThanOrEqual(nodes.length === 1 ? 1 : 0);
     if (!(await fixture.holds("pve1", "test -e /usr/sbin/pve-ha-crm"))) return;

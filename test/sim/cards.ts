@@ -1,7 +1,7 @@
 import { parseGuestConfig, propertiesOf } from "../../src/pve/guests/config.ts";
 import { Exit, type Port, type SimNode } from "./world.ts";
 
-/* The network cards of guests (docs/facts/guest-network.md). */
+/* The network cards of guests (docs/dev/facts/guest-network.md). */
 
 /** Such as bc:24:11:00:01:00 for guest 100. */
 export function macOf(id: string): string {

@@ -14,7 +14,7 @@ import { type Simulator, simulate } from "./simulator.ts";
 import { DEFAULT_POOL, thinPoolOn, usageOf } from "./thin-pools.ts";
 import type { SimNode } from "./world.ts";
 
-/* Two hosts whose pools are well filled, and whose guests overwrite their data. See docs/contributing.md#space-and-time. */
+/* Two hosts whose pools are well filled, and whose guests overwrite their data. See docs/dev/contributing.md#space-and-time. */
 
 export { discard, grow, overwrite } from "./guest-writes.ts";
 
@@ -129,7 +129,7 @@ export function sentBytes(sim: Simulator, name: string): number {
   return [...thinPools.values()].reduce((sum, pool) => sum + pool.sentBytes, zfsSentBytes);
 }
 
-/** The long runs print what docs/evidence/README.md quotes. `history` has each guest's mean, in days. */
+/** The long runs print what docs/dev/evidence/README.md quotes. `history` has each guest's mean, in days. */
 export function printFigures(sim: Simulator, history: readonly number[]): void {
   if (!process.env.TAILMOX_FAULTS) return;
   const peaks = sim.nodes.map(({ name }) => `${(100 * peakFill(sim, name)).toFixed(1)} % on ${name}`);

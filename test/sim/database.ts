@@ -3,7 +3,7 @@ export class Database {
   files = new Map<string, string>();
   /** Directories that were made explicitly, with the time at which they were made. */
   directories = new Map<string, number>();
-  /** Grows with every write. When two sides meet, the higher one wins (docs/facts/proxmox.md#after-a-split). */
+  /** Grows with every write. When two sides meet, the higher one wins (docs/dev/facts/proxmox.md#after-a-split). */
   version = 1;
   /** The version at the last write of each path, and the ID of the node that made it. */
   writes = new Map<string, { readonly version: number; readonly writer: number }>();

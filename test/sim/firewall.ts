@@ -3,7 +3,7 @@ import type { SimNode } from "./world.ts";
 
 /**
  * Whether Proxmox's nftables firewall on `to` lets a ping or a new TCP connection from the tailnet in
- * (docs/facts/proxmox.md#the-nftables-firewall). It shares no code with tailmox's own reading of the rules, and knows
+ * (docs/dev/facts/proxmox.md#the-nftables-firewall). It shares no code with tailmox's own reading of the rules, and knows
  * neither macros, groups nor aliases.
  */
 export function passesFirewall(from: SimNode, to: SimNode, port: number | "ping"): boolean {

@@ -20,7 +20,7 @@ import { Exit, type SimNode } from "./world.ts";
 
 /*
  * What Proxmox demands of a guest's disks, mounts and devices before it starts, replicates or migrates the guest. Sources:
- * docs/facts/proxmox.md#what-stops-a-start, #migration-and-replication and #copying-local-disks.
+ * docs/dev/facts/proxmox.md#what-stops-a-start, #migration-and-replication and #copying-local-disks.
  */
 
 function refuse(message: string): never {

@@ -1,7 +1,7 @@
 import { bytesOnlyIn, totalBytes } from "./blocks.ts";
 import { Exit, type SimNode, type Volume, WRITE_BYTES } from "./world.ts";
 
-/* The space in each node's pool. Source: docs/facts/zfs.md#full-pools. */
+/* The space in each node's pool. Source: docs/dev/facts/zfs.md#full-pools. */
 
 export const POOL_BYTES = 1e12;
 export { WRITE_BYTES };

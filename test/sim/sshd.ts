@@ -1,7 +1,7 @@
 import type { Process, SimNode } from "./world.ts";
 
 /*
- * The limits of a node's sshd (docs/facts/hosts.md#limits-of-sshd). A process shares one connection once it has logged
+ * The limits of a node's sshd (docs/dev/facts/hosts.md#limits-of-sshd). A process shares one connection once it has logged
  * in. Where the real sshd begins to refuse connections at random, this one refuses all of them.
  */
 

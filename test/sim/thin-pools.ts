@@ -4,7 +4,7 @@ import { bytesOnlyIn, shareBlocks, totalBytes } from "./blocks.ts";
 import { isEnabledOn, STORAGES, sectionOf } from "./storage-config.ts";
 import { Exit, type LvState, type SimNode, type ThinPool, type Volume, type World } from "./world.ts";
 
-/* Thin pools and their volumes, which are in `SimNode.volumes` as "GROUP/NAME". Source: docs/facts/lvm-thin.md. */
+/* Thin pools and their volumes, which are in `SimNode.volumes` as "GROUP/NAME". Source: docs/dev/facts/lvm-thin.md. */
 
 /** The installer's volume group. */
 export const GROUP = "pve";

@@ -53,7 +53,7 @@ export interface Volume {
   data: readonly string[];
   snapshots: Snapshot[];
   origin?: Snapshot;
-  /** How often ZFS has rewritten its header alone (docs/facts/zfs.md#writes-that-change-nothing). */
+  /** How often ZFS has rewritten its header alone (docs/dev/facts/zfs.md#writes-that-change-nothing). */
   header?: number;
   /** The user properties with which it was cloned. */
   userProperties?: readonly string[];

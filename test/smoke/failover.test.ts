@@ -26,7 +26,7 @@ import { checksumOf, fillVolume } from "../scenarios/volumes.ts";
 import { allowVotes, logInWitness } from "../scenarios/witness.ts";
 
 const DISK = "vm-100-disk-0";
-/** It reads a copy, because nothing may open the database beside pmxcfs (docs/facts/proxmox.md#the-database). */
+/** It reads a copy, because nothing may open the database beside pmxcfs (docs/dev/facts/proxmox.md#the-database). */
 const LAST_WRITE = `cd "$(mktemp -d)" && cp /var/lib/pve-cluster/config.db* . &&
   sqlite3 config.db 'select max(mtime) from tree'`;
 

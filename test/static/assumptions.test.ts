@@ -7,11 +7,11 @@ import { STATE_FILES } from "../../src/model/registry/registry.ts";
 
 const read = (path: string) => readFileSync(join(projectDir, path), "utf8");
 const namesIn = (text = "") => [...text.matchAll(/`([^`]+)`/g)].map(([, name = ""]) => name);
-const rows = read("docs/assumptions.md")
+const rows = read("docs/dev/assumptions.md")
   .split("\n")
   .map((line) => line.split("|"));
 
-test("docs/assumptions.md says for each record that outlasts a reboot what notices when it is no longer true", () => {
+test("docs/dev/assumptions.md says for each record that outlasts a reboot what notices when it is no longer true", () => {
   const listed = rows.flatMap((cells) => namesIn(cells[2]));
   const lasting = STATE_FILES.filter(({ path }) => !path.startsWith("/run/"));
   expect(lasting.map(({ path }) => basename(path)).filter((name) => !listed.includes(name))).toEqual([]);

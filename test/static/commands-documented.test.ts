@@ -6,8 +6,7 @@ import type { Command } from "commander";
 import { projectDir } from "../../lab/paths.ts";
 import { WRITTEN } from "../../scripts/docs.ts";
 import { TOPICS } from "../../src/commands/help-pages.ts";
-import { pageOf } from "../../src/commands/help-places.ts";
-import { readable } from "../../src/commands/help-text.ts";
+import { pageOf, sectionAt } from "../../src/commands/help-places.ts";
 import { makeProgram } from "../../src/program.ts";
 
 test.each(Object.entries(WRITTEN))(
@@ -25,17 +24,15 @@ test("messages send people to no file of docs/, which they do not have", async (
 });
 
 test("every `tailmox help TOPIC (Heading)` in messages and documents is there", async () => {
-  const wrong = (await linesOf("src/**/*.ts", "docs/*.md", "README.md")).filter(
+  const wrong = (await linesOf("src/**/*.ts", "docs/*/*.md", "README.md")).filter(
     ({ file, text }) =>
       // The examples of `help` itself show searches.
       file !== "src/commands/help.ts" &&
       [...text.matchAll(/tailmox help ([a-z][\w-]*)(?: \(([A-Z][^)]+)\))?/g)].some(
         ([, topic = "", heading]) => {
           // Advice uses the primary topics. Files on hosts keep their old ones.
-          const page = text.includes("Written by tailmox") ? pageOf(topic) : TOPICS[topic];
-          return (
-            page === undefined || (heading !== undefined && !readable(page).includes(`\n${heading}\n---`))
-          );
+          const page = text.includes("Written by tailmox") ? pageOf(topic) : sectionAt(topic)?.text;
+          return page === undefined || (heading !== undefined && !page.includes(`## ${heading}\n`));
         },
       ),
   );
@@ -52,7 +49,7 @@ test("the page on scripting names every environment variable that src/ reads", a
 
 test("every command that messages and documents name is there", async () => {
   const program = makeProgram(() => undefined);
-  const wrong = (await linesOf("src/**/*.ts", "docs/*.md", "README.md")).filter(({ file, text }) =>
+  const wrong = (await linesOf("src/**/*.ts", "docs/*/*.md", "README.md")).filter(({ file, text }) =>
     [...text.matchAll(file.endsWith(".ts") ? IN_MESSAGE : IN_DOCUMENT)].some(
       ([, words = ""]) => !isCommand(program, words.split(" ")),
     ),
@@ -74,7 +71,7 @@ function isCommand(parent: Command, [first = "", ...rest]: readonly string[]): b
 /** All lines that are no comments. */
 async function linesOf(...patterns: readonly string[]): Promise<{ file: string; text: string }[]> {
   const found = patterns.flatMap((pattern) => [...new Glob(pattern).scanSync(projectDir)]);
-  const files = found.filter((file) => file !== "docs/commands.md");
+  const files = found.filter((file) => file !== "docs/reference/commands.md");
   const texts = await Promise.all(files.map((file) => readFile(join(projectDir, file), "utf8")));
   return files.flatMap((file, place) =>
     (texts[place] ?? "").split("\n").flatMap((line) => {

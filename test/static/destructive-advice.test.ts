@@ -18,9 +18,9 @@ const DESTRUCTIVE = new RegExp(
 );
 const NAMES_THE_LOSS = /delet|destroy|discard|erase|overwrit|throws away|\blos(?:es?|t)\b/i;
 
-/** docs/facts/ describes other programs and advises nothing, and docs/commands.md is made from src/. */
-const FILES = ["src/**/*.ts", "docs/*.md", "README.md", "packaging/{prerm,postinst}"];
-const SKIPPED = /^docs\/commands\.md$/;
+/** docs/dev/facts/ describes other programs and advises nothing, and docs/reference/commands.md is made from src/. */
+const FILES = ["src/**/*.ts", "docs/*/*.md", "README.md", "packaging/{prerm,postinst}"];
+const SKIPPED = /^docs\/reference\/commands\.md$/;
 
 test("advice that destroys data says so next to the command", async () => {
   const files = FILES.flatMap((glob) => [...new Glob(glob).scanSync(projectDir)]);

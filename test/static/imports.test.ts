@@ -26,7 +26,7 @@ const BASICS = [
   "ip.ts",
   "version.ts",
 ];
-/** A part of src/ imports only itself and the parts after it (docs/contributing.md#architecture). */
+/** A part of src/ imports only itself and the parts after it (docs/dev/contributing.md#architecture). */
 const ORDER = [...COMMANDS, ...FEATURES, ...GROUND, ...BASICS].map((part) => `src/${part}`);
 
 const sources = await importsOfAll("src/**/*.{ts,tsx}");
@@ -70,7 +70,7 @@ test("a cycle of subfolders is found although no files form one, and also throug
 
 test("the walk through up in the contributing guide has all its phases, in order", async () => {
   const read = (path: string) => readFile(join(projectDir, path), "utf8");
-  const way = [...(await read("docs/contributing.md")).matchAll(/^\d+\. `(src\/\S+)`/gm)].map(
+  const way = [...(await read("docs/dev/contributing.md")).matchAll(/^\d+\. `(src\/\S+)`/gm)].map(
     ([, file]) => file,
   );
   const list = await read("src/membership/up/up.ts");

@@ -13,8 +13,8 @@ import { type Features, formatNeed, type Need, needsOf } from "../../src/tailnet
 
 const read = (file: string) => readFile(join(projectDir, file), "utf8");
 
-describe("docs/ports.md", async () => {
-  const page = await read("docs/ports.md");
+describe("docs/howto/links.md", async () => {
+  const page = await read("docs/howto/links.md");
   const everything: Features = {
     tag: "tag:tailmox",
     admins: ["autogroup:admin"],
@@ -64,8 +64,8 @@ describe("docs/ports.md", async () => {
   });
 });
 
-describe("docs/host-changes.md", async () => {
-  const page = await read("docs/host-changes.md");
+describe("docs/reference/host-changes.md", async () => {
+  const page = await read("docs/reference/host-changes.md");
   const files = [...new Glob("src/**/*.{ts,sh,pl}").scanSync(projectDir)];
   const texts = await Promise.all(files.map(read));
   const sources = texts.filter(
@@ -166,7 +166,7 @@ function tableRows(page: string, heading: string): string[][] {
 }
 
 test("the table of unattended actions has exactly the units of the registry", async () => {
-  const page = await Bun.file(join(projectDir, "docs/unattended.md")).text();
+  const page = await Bun.file(join(projectDir, "docs/reference/unattended.md")).text();
   const listed = page.split("\n").flatMap((row) => row.split(" | ")[2]?.match(/tailmox-[\w.-]+/g) ?? []);
   expect(new Set(listed)).toEqual(
     new Set([...PERMANENT_UNITS, ...TEMPORARY_UNITS].flatMap(({ names }) => names)),

@@ -54,7 +54,7 @@ function expectWrittenBack(file: StateFile<unknown>, text: string): void {
   else expect(JSON.parse(written)).toMatchObject(JSON.parse(text));
 }
 
-test("every state file has a sample, which docs/releasing.md#record-a-release says how to make", () => {
+test("every state file has a sample, which docs/dev/releasing.md#record-a-release says how to make", () => {
   const sampled = readdirSync(folder).flatMap((commit) => statesOf(commit).map(([path]) => path));
   expect(STATE_FILES.map(({ path }) => path).filter((path) => !sampled.includes(path))).toEqual([]);
 });

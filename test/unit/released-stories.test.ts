@@ -1,7 +1,7 @@
 /**
  * The present code plays the stories that were recorded with each release. Scripts read what it prints, and that release
  * may run on another node and read what it writes, so nothing of a recording may be missing. Do not record a release again
- * to make these tests pass: see docs/releasing.md#record-a-release.
+ * to make these tests pass: see docs/dev/releasing.md#record-a-release.
  */
 
 import { describe, expect, test } from "bun:test";

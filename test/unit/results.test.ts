@@ -28,7 +28,7 @@ async function passAll(): Promise<void> {
 
 beforeEach(async () => {
   dir = await mkdtemp(join(tmpdir(), "tailmox-results-"));
-  const others = ["src/main.ts", "test/scenarios/fixture.ts", "docs/quick-start.md", "README.md"];
+  const others = ["src/main.ts", "test/scenarios/fixture.ts", "docs/guide/quick-start.md", "README.md"];
   for (const path of [...PARTS.flatMap(({ files }) => files), ...others]) await write(path, "original");
   await write(".gitignore", "/.cache/\n");
   await runOk(["git", "-C", dir, "init", "-q"]);
@@ -56,7 +56,7 @@ test.each([
   ["src/untracked.ts", ["unit", "up", "leave", "manual"]],
   ["test/scenarios/fixture.ts", ["unit", "up", "leave", "manual"]],
   ["test/scenarios/up.test.ts", ["unit", "up"]],
-  ["docs/quick-start.md", ["unit", "manual"]],
+  ["docs/guide/quick-start.md", ["unit", "manual"]],
   ["test/sample.ts", ["unit"]],
   ["README.md", ["unit", "manual"]],
   [".cache/ignored", []],

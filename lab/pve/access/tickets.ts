@@ -1,6 +1,6 @@
 import { createHash, createHmac, createSign, createVerify, timingSafeEqual } from "node:crypto";
 
-/** Seconds that a ticket and its CSRF token are good for (docs/facts/proxmox.md#tickets-and-errors). */
+/** Seconds that a ticket and its CSRF token are good for (docs/dev/facts/proxmox.md#tickets-and-errors). */
 export const TICKET_LIFETIME = 2 * 60 * 60;
 /** Seconds that another member's clock may be ahead. */
 const CLOCK_SLACK = 300;

@@ -13,7 +13,7 @@ export interface Asked {
   readonly print?: (text: string) => void;
 }
 
-/** The published call behind a path, or 501 (docs/facts/proxmox.md#tickets-and-errors). */
+/** The published call behind a path, or 501 (docs/dev/facts/proxmox.md#tickets-and-errors). */
 export function mustFindMethod(verb: string, path: string): ApiMethod {
   const method = findMethod(verb, path);
   if (method) return method;

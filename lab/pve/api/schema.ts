@@ -33,13 +33,13 @@ export function findMethod(verb: string, path: string): ApiMethod | undefined {
   };
 }
 
-/** Parameters that came after the schema was published (docs/facts/proxmox.md#versions: pve-cluster 9.1.0). */
+/** Parameters that came after the schema was published (docs/dev/facts/proxmox.md#versions: pve-cluster 9.1.0). */
 const LATER_PARAMETERS: Readonly<Record<string, ParamSchemas>> = {
   "POST /cluster/config": { "token-coefficient": { type: "integer", minimum: 0, optional: true } },
 };
 
 /**
- * Calls that the excerpt of the schema lacks (docs/facts/proxmox.md#virtual-machines has them), from the public source
+ * Calls that the excerpt of the schema lacks (docs/dev/facts/proxmox.md#virtual-machines has them), from the public source
  * of qemu-server and pve-manager.
  */
 const UNLISTED = {

@@ -4,7 +4,7 @@ import { PveError } from "../errors.ts";
 import { writeAll } from "../tasks/task.ts";
 
 /**
- * Reads a password as PVE::PTY does (docs/facts/proxmox.md#join-password): from a pipe one line without a prompt; on
+ * Reads a password as PVE::PTY does (docs/dev/facts/proxmox.md#join-password): from a pipe one line without a prompt; on
  * a terminal a prompt, raw mode, and a star per character.
  */
 export async function askPassword(question: string): Promise<string> {
@@ -30,7 +30,7 @@ export async function askYes(question: string): Promise<boolean> {
 
 /**
  * A worker of Proxmox takes the terminal for itself, which only works on the controlling one: anything else
- * that is a terminal ends the command at once with status 25 (docs/facts/proxmox.md#join-password).
+ * that is a terminal ends the command at once with status 25 (docs/dev/facts/proxmox.md#join-password).
  */
 export function assertControllingTerminal(): void {
   if (!isatty(0)) return;

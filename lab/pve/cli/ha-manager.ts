@@ -8,7 +8,7 @@ import { runCommand } from "./program.ts";
 import { say } from "./say.ts";
 
 /**
- * HA's own command, as far as it is asked: whether hosts can be fenced (docs/facts/proxmox.md#high-availability). Nothing
+ * HA's own command, as far as it is asked: whether hosts can be fenced (docs/dev/facts/proxmox.md#high-availability). Nothing
  * is started or fenced here.
  */
 export async function haManagerMain(argv: readonly string[]): Promise<number> {

@@ -14,7 +14,7 @@ export interface Command {
 
 /**
  * Runs one of a program's commands the way PVE::CLIHandler does: `400 ...` and a usage line for what cannot be
- * read, `please run as root`, errors on stderr (docs/facts/proxmox.md#command-line).
+ * read, `please run as root`, errors on stderr (docs/dev/facts/proxmox.md#command-line).
  */
 export async function runCommand(
   program: string,

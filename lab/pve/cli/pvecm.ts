@@ -20,8 +20,8 @@ import { type Command, runCommand } from "./program.ts";
 import { complain } from "./say.ts";
 
 /**
- * The cluster manager (docs/facts/proxmox.md#create, docs/facts/proxmox.md#join,
- * docs/facts/proxmox.md#cluster-status).
+ * The cluster manager (docs/dev/facts/proxmox.md#create, docs/dev/facts/proxmox.md#join,
+ * docs/dev/facts/proxmox.md#cluster-status).
  */
 export async function pvecmMain(argv: readonly string[]): Promise<number> {
   const node = await openNode();
@@ -96,7 +96,7 @@ async function add(params: Params): Promise<number> {
 
 /**
  * Runs a task in front of the user: its output to stdout, the last error alone to stderr, and exit status 0
- * whatever came of it (docs/facts/proxmox.md#versions).
+ * whatever came of it (docs/dev/facts/proxmox.md#versions).
  */
 async function commandTask(node: PveNode, kind: TaskKind, work: Work): Promise<0> {
   const { status } = await runTask(node, kind, work, { echo: true });

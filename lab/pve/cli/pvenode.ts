@@ -13,7 +13,7 @@ import { openUp } from "./open-up.ts";
 import { formatOutput, OUTPUT_PARAMS, readOutputFormat } from "./output-format.ts";
 import { type Command, runCommand } from "./program.ts";
 
-/** This node's own things: certificate and tasks (docs/facts/proxmox.md#tasks, docs/facts/proxmox.md#certificates). */
+/** This node's own things: certificate and tasks (docs/dev/facts/proxmox.md#tasks, docs/dev/facts/proxmox.md#certificates). */
 export async function pvenodeMain(argv: readonly string[]): Promise<number> {
   const { node: _node, ...taskParams } = mustFindMethod("GET", "/nodes/x/tasks").parameters;
   const commands: Readonly<Record<string, Command>> = {

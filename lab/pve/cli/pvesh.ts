@@ -15,7 +15,7 @@ import { complain } from "./say.ts";
 
 const VERBS: Readonly<Record<string, string>> = { get: "GET", create: "POST", set: "PUT", delete: "DELETE" };
 
-/** The API on the command line, as root@pam and without the daemons (docs/facts/proxmox.md#rest-api). */
+/** The API on the command line, as root@pam and without the daemons (docs/dev/facts/proxmox.md#rest-api). */
 export async function pveshMain(argv: readonly string[]): Promise<number> {
   const isSilent = argv[0] === "--nooutput";
   const [command = "", ...rest] = argv.slice(isSilent ? 1 : 0);
@@ -85,7 +85,7 @@ function methodFor(command: string, verb: string, path: string): ReturnType<type
 }
 
 /**
- * A call for another member goes there by ssh, not by HTTP (docs/facts/proxmox.md#rest-api): gives its exit status.
+ * A call for another member goes there by ssh, not by HTTP (docs/dev/facts/proxmox.md#rest-api): gives its exit status.
  * undefined for calls of this node.
  */
 async function runOnMember(

@@ -11,7 +11,7 @@ import { openUp } from "./open-up.ts";
 import { type Command, runCommand } from "./program.ts";
 import { complain, say } from "./say.ts";
 
-/** The storage manager (docs/facts/proxmox.md#virtual-machines). */
+/** The storage manager (docs/dev/facts/proxmox.md#virtual-machines). */
 export async function pvesmMain(argv: readonly string[]): Promise<number> {
   const content = "/nodes/x/storage/x/content";
   return await runCommand(

@@ -30,7 +30,7 @@ const SETTINGS = {
   rate: { type: "number", minimum: 1, optional: true },
 };
 
-/** Replication jobs (docs/facts/proxmox.md#migration-and-replication). They run only on hosts with real ZFS. */
+/** Replication jobs (docs/dev/facts/proxmox.md#migration-and-replication). They run only on hosts with real ZFS. */
 export async function pvesrMain(argv: readonly string[]): Promise<number> {
   const commands = {
     "create-local-job": command(["id", "target"], SETTINGS, create),

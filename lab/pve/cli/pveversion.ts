@@ -3,7 +3,7 @@ import { openNode } from "../node/pve-node.ts";
 import { managerLine } from "../node/release.ts";
 import { complain, say } from "./say.ts";
 
-/** `pveversion`, one line, or with --verbose a line per package (docs/facts/proxmox.md#versions). */
+/** `pveversion`, one line, or with --verbose a line per package (docs/dev/facts/proxmox.md#versions). */
 export async function pveversionMain(argv: readonly string[]): Promise<number> {
   const verbose = argv.every((word) => /^--?v(erbose)?$/.test(word)) && argv.length > 0;
   if (argv.length > 0 && !verbose) {

@@ -39,7 +39,7 @@ type Snapshot = z.infer<typeof snapshots>[number];
 
 /**
  * `qm listsnapshot`: one more blank per level, the oldest first, `current` last
- * (docs/facts/proxmox.md#virtual-machines).
+ * (docs/dev/facts/proxmox.md#virtual-machines).
  */
 export function snapshotTree(data: unknown): string {
   const all = snapshots.parse(data);

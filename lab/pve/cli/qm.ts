@@ -22,7 +22,7 @@ import { complain } from "./say.ts";
 const VM = "/nodes/{node}/qemu/{vmid}";
 const vmid = { type: "integer", format: "pve-vmid", minimum: 100, maximum: 999_999_999 } as const;
 
-/** The manager of virtual machines (docs/facts/proxmox.md#virtual-machines). */
+/** The manager of virtual machines (docs/dev/facts/proxmox.md#virtual-machines). */
 export async function qmMain(argv: readonly string[]): Promise<number> {
   return await runCommand("qm", commands(), argv);
 }
@@ -178,7 +178,7 @@ async function importDisk(params: Params): Promise<number> {
 
 /**
  * Waits for the command, 30 s unless told otherwise; exits 0 whatever its exit status
- * (docs/facts/proxmox.md#virtual-machines).
+ * (docs/dev/facts/proxmox.md#virtual-machines).
  */
 async function guestCommand(params: Params): Promise<number> {
   const node = await openUp();

@@ -17,7 +17,7 @@ export interface Addition {
   readonly warnings: readonly string[];
 }
 
-/** A member takes a new node into the configuration (step 6 of docs/facts/proxmox.md#join; #join-refusals). */
+/** A member takes a new node into the configuration (step 6 of docs/dev/facts/proxmox.md#join; #join-refusals). */
 export async function addNode(node: PveNode, params: Params): Promise<Addition> {
   await assertQuorate(node);
   assertJoinerVersion(params.apiversion === undefined ? 0 : Number(params.apiversion));
@@ -35,7 +35,7 @@ export async function addNode(node: PveNode, params: Params): Promise<Addition> 
     await ensureNodeFolders(node, name);
     await mergeKeys(node);
     const member: Section = { name, nodeid: identity.nodeid };
-    // Votes of 0 are left out, and corosync counts 1 then (docs/facts/proxmox.md#join).
+    // Votes of 0 are left out, and corosync counts 1 then (docs/dev/facts/proxmox.md#join).
     if (identity.votes !== "0") member.quorum_votes = identity.votes;
     for (const [number, link] of links) member[`ring${number}_addr`] = link.address;
     sectionAt(conf, "nodelist", "node")[name] = member;

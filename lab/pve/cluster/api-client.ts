@@ -7,8 +7,8 @@ import { ConnectionFailure, type HttpResponse, httpCall, type Peer } from "../ht
 export type ConfirmFingerprint = (host: string, fingerprint: string) => Promise<boolean>;
 
 /**
- * A member's API as a joiner uses it (PVE::APIClient::LWP; docs/facts/proxmox.md#join-password,
- * docs/facts/proxmox.md#join-refusals).
+ * A member's API as a joiner uses it (PVE::APIClient::LWP; docs/dev/facts/proxmox.md#join-password,
+ * docs/dev/facts/proxmox.md#join-refusals).
  */
 export class ApiClient {
   private readonly host: string;

@@ -41,7 +41,7 @@ export async function ensureNodeCertificate(node: PveNode, address: string, forc
   await setContents(node, `${folder}/pve-ssl.pem`, certificate, 0o640);
 }
 
-/** The names that a node's certificate holds, in Proxmox's order (docs/facts/proxmox.md#certificates). */
+/** The names that a node's certificate holds, in Proxmox's order (docs/dev/facts/proxmox.md#certificates). */
 export function subjectNames(name: string, fqdn: string, address: string): string[] {
   const names = [
     "IP:127.0.0.1",

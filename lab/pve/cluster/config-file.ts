@@ -5,7 +5,7 @@ import { withClusterLock, withFileLock } from "../node/locks.ts";
 import { at, type PveNode } from "../node/pve-node.ts";
 import { formatCorosyncConf, parseCorosyncConf, type Section, sectionAt } from "./corosync-conf.ts";
 
-/** The cluster's configuration, the master copy (docs/facts/proxmox.md#corosync-conf). */
+/** The cluster's configuration, the master copy (docs/dev/facts/proxmox.md#corosync-conf). */
 export const CLUSTER_CONF = "/etc/pve/corosync.conf";
 /** What corosync reads on this node. */
 export const LOCAL_CONF = "/etc/corosync/corosync.conf";
@@ -19,7 +19,7 @@ export async function readClusterConf(node: PveNode): Promise<Section | undefine
   return text === undefined ? undefined : parseCorosyncConf(text);
 }
 
-/** The configuration, or the words of `pvecm status` on a standalone node (docs/facts/proxmox.md#cluster-status). */
+/** The configuration, or the words of `pvecm status` on a standalone node (docs/dev/facts/proxmox.md#cluster-status). */
 export async function mustReadClusterConf(node: PveNode): Promise<Section> {
   const conf = await readClusterConf(node);
   if (conf) return conf;
@@ -31,7 +31,7 @@ export async function mustReadClusterConf(node: PveNode): Promise<Section> {
 }
 
 /**
- * Writes the complete text beside it and renames: members never see half of it (docs/facts/proxmox.md#corosync-conf).
+ * Writes the complete text beside it and renames: members never see half of it (docs/dev/facts/proxmox.md#corosync-conf).
  */
 export async function writeClusterConf(node: PveNode, conf: Section): Promise<void> {
   await setContents(node, `${CLUSTER_CONF}.new`, formatCorosyncConf(conf));

@@ -7,7 +7,7 @@ export interface Section {
 
 /**
  * Reads corosync.conf as Proxmox does: the repeated sections become maps, `nodelist.node` by name (else ring0
- * address) and `totem.interface` by link number; comments are lost. Errors as in docs/facts/proxmox.md#corosync-conf.
+ * address) and `totem.interface` by link number; comments are lost. Errors as in docs/dev/facts/proxmox.md#corosync-conf.
  */
 export function parseCorosyncConf(text: string): Section {
   const tokens = text

@@ -20,7 +20,7 @@ import {
   shareKnownHosts,
 } from "./ssh.ts";
 
-/** The work of `clustercreate` (docs/facts/proxmox.md#create). */
+/** The work of `clustercreate` (docs/dev/facts/proxmox.md#create). */
 export async function createCluster(node: PveNode, params: Params, output: TaskOutput): Promise<void> {
   await withFileLock(node, PVECM_LOCK, async () => {
     await assertStandalone(node);

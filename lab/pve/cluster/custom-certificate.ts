@@ -10,7 +10,7 @@ interface Chosen {
   readonly print: (line: string) => void;
 }
 
-/** Puts a certificate and its key before pveproxy; words and refusals of docs/facts/proxmox.md#certificates. */
+/** Puts a certificate and its key before pveproxy; words and refusals of docs/dev/facts/proxmox.md#certificates. */
 export async function setCustomCertificate(
   node: PveNode,
   given: Chosen & { chain: string; key: string | undefined; force: boolean },
@@ -60,7 +60,7 @@ function paths(node: PveNode): { certPath: `/${string}`; keyPath: `/${string}` }
 }
 
 /**
- * A certificate as `pvenode cert info` and the API show it (docs/facts/proxmox.md#certificates); times in epoch
+ * A certificate as `pvenode cert info` and the API show it (docs/dev/facts/proxmox.md#certificates); times in epoch
  * seconds.
  */
 export function certificateInfo(filename: string, pem: string): Record<string, unknown> {

@@ -5,7 +5,7 @@ import { changeClusterConf } from "./config-file.ts";
 import { nodesOf, sectionAt } from "./corosync-conf.ts";
 
 /**
- * Takes a node out of the configuration (docs/facts/proxmox.md#removing-a-node). Gives its number, which the caller
+ * Takes a node out of the configuration (docs/dev/facts/proxmox.md#removing-a-node). Gives its number, which the caller
  * has to tell corosync to kill.
  */
 export async function deleteNode(node: PveNode, name: string): Promise<string | undefined> {

@@ -14,7 +14,7 @@ import { updateNodeFiles } from "./update-certs.ts";
 const DATABASE = "/var/lib/pve-cluster/config.db";
 const BACKUPS = "/var/lib/pve-cluster/backup";
 
-/** Steps 8 to 15 of a join (docs/facts/proxmox.md#join): from here on this node's own /etc/pve is gone. */
+/** Steps 8 to 15 of a join (docs/dev/facts/proxmox.md#join): from here on this node's own /etc/pve is gone. */
 export async function finishJoin(
   node: PveNode,
   conf: string,
@@ -39,7 +39,7 @@ export async function finishJoin(
   output.print(`successfully added node '${node.name}' to cluster.\n`);
 }
 
-/** For ever: the caller's patience is the only limit (docs/facts/proxmox.md#a-failed-join). */
+/** For ever: the caller's patience is the only limit (docs/dev/facts/proxmox.md#a-failed-join). */
 async function waitForQuorum(node: PveNode, output: TaskOutput): Promise<void> {
   let said = false;
   while (node.settings.hangJoin || !(await isQuorate(node))) {
@@ -62,7 +62,7 @@ async function setDatabaseAside(node: PveNode, output: TaskOutput): Promise<void
     for (const suffix of ["", "-wal", "-shm"]) await rm(at(node, `${DATABASE}${suffix}`), { force: true });
     return;
   }
-  // Since these versions a join goes on when the backup fails (docs/facts/proxmox.md#versions).
+  // Since these versions a join goes on when the backup fails (docs/dev/facts/proxmox.md#versions).
   const goesOn = atLeast(node.release.pveCluster, node.release.name === "pve8" ? "8.1.3" : "9.1.1");
   const why = dump.stderr.trim() || `exit code ${dump.exitCode}`;
   if (!goesOn) throw new PveError(`cannot backup old database: ${why}`);

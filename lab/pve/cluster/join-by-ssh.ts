@@ -15,7 +15,7 @@ import { assertJoinable } from "./prechecks.ts";
 
 /**
  * `pvecm add HOST --use_ssh`: the joiner logs in to the member as root, and takes no lock
- * (docs/facts/proxmox.md#join).
+ * (docs/dev/facts/proxmox.md#join).
  */
 export async function joinBySsh(node: PveNode, params: Params, output: TaskOutput): Promise<void> {
   const links = linksOf(params);

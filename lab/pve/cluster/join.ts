@@ -15,7 +15,7 @@ import { ensureRootKey, linkAuthorizedKeys, permitRootLogin, unshareKnownHosts }
 /** The version of the words between a joiner and a member (GET /cluster/config/apiversion). */
 export const JOIN_API_VERSION = 1;
 
-/** Joins through a member's API (docs/facts/proxmox.md#join). */
+/** Joins through a member's API (docs/dev/facts/proxmox.md#join). */
 export async function joinByApi(
   node: PveNode,
   params: Params,

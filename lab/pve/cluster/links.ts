@@ -15,7 +15,7 @@ export interface Link {
 /** Links by number. */
 export type Links = ReadonlyMap<number, Link>;
 
-/** The linkN parameters: `[address=]ADDRESS[,priority=N]` each (docs/facts/proxmox.md#create). */
+/** The linkN parameters: `[address=]ADDRESS[,priority=N]` each (docs/dev/facts/proxmox.md#create). */
 export function linksOf(params: Params): Links {
   const links = new Map<number, Link>();
   for (let number = 0; number <= MAX_LINK; number++) {
@@ -36,7 +36,7 @@ export function formatLink(link: Link): string {
 }
 
 /**
- * The links that a new member gets, or the refusals of docs/facts/proxmox.md#join-refusals.
+ * The links that a new member gets, or the refusals of docs/dev/facts/proxmox.md#join-refusals.
  * Without links the joiner's own address serves, if the cluster has one link only.
  */
 export function linksForNewNode(

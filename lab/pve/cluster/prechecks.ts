@@ -11,7 +11,7 @@ import type { Links } from "./links.ts";
 
 /**
  * May this node join? All reasons against it are printed, then `Check if node may join a cluster failed!` is
- * thrown; `force` turns that into a warning (docs/facts/proxmox.md#join-refusals).
+ * thrown; `force` turns that into a warning (docs/dev/facts/proxmox.md#join-refusals).
  */
 export async function assertJoinable(
   node: PveNode,

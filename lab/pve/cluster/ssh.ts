@@ -14,7 +14,7 @@ const SYSTEM_KNOWN_HOSTS = "/etc/ssh/ssh_known_hosts";
 const SSHD_CONFIG = "/etc/ssh/sshd_config";
 
 /**
- * `PermitRootLogin yes` in sshd_config, whatever stood there (docs/facts/proxmox.md#create), and a reload of sshd.
+ * `PermitRootLogin yes` in sshd_config, whatever stood there (docs/dev/facts/proxmox.md#create), and a reload of sshd.
  * Without that file create and join end here (2.2).
  */
 export async function permitRootLogin(node: PveNode, output: TaskOutput): Promise<void> {
@@ -69,7 +69,7 @@ export async function mergeKeys(node: PveNode): Promise<void> {
   if (aside !== undefined) await rm(at(node, ROOT_KEYS_BACKUP), { force: true });
 }
 
-/** nodes/NAME/ssh_known_hosts: one line with this node's RSA host key (docs/facts/proxmox.md#ssh-between-members). */
+/** nodes/NAME/ssh_known_hosts: one line with this node's RSA host key (docs/dev/facts/proxmox.md#ssh-between-members). */
 export async function publishHostKey(node: PveNode): Promise<void> {
   const key = await hostKey(node);
   if (!key) return;
@@ -92,7 +92,7 @@ export async function shareKnownHosts(node: PveNode, address: string): Promise<v
   await symlink(SHARED_KNOWN_HOSTS, at(node, SYSTEM_KNOWN_HOSTS));
 }
 
-/** A link to /etc/pve becomes a plain file again, with the content it had (docs/facts/proxmox.md#join). */
+/** A link to /etc/pve becomes a plain file again, with the content it had (docs/dev/facts/proxmox.md#join). */
 export async function unshareKnownHosts(node: PveNode): Promise<void> {
   const path = at(node, SYSTEM_KNOWN_HOSTS);
   const isLink = (await lstat(path).catch(() => undefined))?.isSymbolicLink() ?? false;
@@ -104,7 +104,7 @@ export async function unshareKnownHosts(node: PveNode): Promise<void> {
 
 /**
  * Command words for ssh between members, pinned to the key that the member published
- * (docs/facts/proxmox.md#ssh-between-members).
+ * (docs/dev/facts/proxmox.md#ssh-between-members).
  */
 export function sshToMember(node: PveNode, name: string, address: string): [string, ...string[]] {
   return [

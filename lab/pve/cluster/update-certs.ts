@@ -9,7 +9,7 @@ import { ensureNodeFiles, ensureNodeFolders } from "./node-files.ts";
 import { ensureRootKey, linkAuthorizedKeys, mergeKeys, publishHostKey, shareKnownHosts } from "./ssh.ts";
 
 /**
- * `(re)generate node files`, certificates, ssh keys (docs/facts/proxmox.md#certificates); the last steps of create
+ * `(re)generate node files`, certificates, ssh keys (docs/dev/facts/proxmox.md#certificates); the last steps of create
  * and join too.
  */
 export async function updateNodeFiles(node: PveNode, output: TaskOutput, force: boolean): Promise<void> {
@@ -28,7 +28,7 @@ export async function updateNodeFiles(node: PveNode, output: TaskOutput, force: 
 
 /**
  * `pvecm updatecerts`: waits for quorum, 80 s since pve-cluster 8.1.1 (before: 30 s), then updates.
- * Throws the words of docs/facts/proxmox.md#certificates; the caller turns them into a warning for --silent.
+ * Throws the words of docs/dev/facts/proxmox.md#certificates; the caller turns them into a warning for --silent.
  */
 export async function updateCerts(
   node: PveNode,

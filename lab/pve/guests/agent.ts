@@ -16,7 +16,7 @@ export interface ExecStatus {
 
 /**
  * Throws unless the guest agent of a VM answers: `No QEMU guest agent configured`, `VM 100 is not running`, and
- * after 3 s `QEMU guest agent is not running` (docs/facts/proxmox.md#virtual-machines).
+ * after 3 s `QEMU guest agent is not running` (docs/dev/facts/proxmox.md#virtual-machines).
  */
 export async function assertAgent(node: PveNode, vmid: number): Promise<void> {
   const { current } = await loadVm(node, vmid);

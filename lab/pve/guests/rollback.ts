@@ -12,7 +12,7 @@ import { mustFindSnapshot, snapshotValues } from "./vm-snapshots.ts";
 
 /**
  * The task `qmrollback`. What the storage forbids is said while the VM still runs; then a running VM is killed,
- * and it starts again only when its memory was kept, or with `start` (docs/facts/proxmox.md#virtual-machines).
+ * and it starts again only when its memory was kept, or with `start` (docs/dev/facts/proxmox.md#virtual-machines).
  */
 export async function rollbackVm(node: PveNode, params: Params, output: TaskOutput): Promise<void> {
   const [vmid, name] = [Number(params.vmid), String(params.snapname)];

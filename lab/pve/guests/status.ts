@@ -36,7 +36,7 @@ const INT_13H = Buffer.from("cd13", "hex");
 
 /**
  * The part of a VM's status from which a test failover learns that it has booted. No guest code runs here, so a VM
- * counts as having written one sector if the boot sector of the ZFS scratch disk (docs/lab.md#zfs) accesses the disk.
+ * counts as having written one sector if the boot sector of the ZFS scratch disk (docs/dev/lab.md#zfs) accesses the disk.
  */
 export async function diskWrites(node: PveNode, vmid: number): Promise<{ blockstat?: object }> {
   const [slot] = bootDrive((await loadVm(node, vmid)).current) ?? [];

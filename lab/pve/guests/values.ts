@@ -22,7 +22,7 @@ function stored(key: string, value: string): string {
   return key === "tags" ? storedTags(value) : value;
 }
 
-/** Tags in lower case, sorted, joined with `;` (docs/facts/proxmox.md#virtual-machines). */
+/** Tags in lower case, sorted, joined with `;` (docs/dev/facts/proxmox.md#virtual-machines). */
 function storedTags(text: string): string {
   const tags = text
     .split(/[;,\s]+/)

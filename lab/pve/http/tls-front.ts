@@ -9,7 +9,7 @@ export interface TlsFront {
   listen(port: number, address: string): Promise<void>;
 }
 
-/** How long after a reload old workers of pveproxy still take connections (docs/facts/proxmox.md#certificates). */
+/** How long after a reload old workers of pveproxy still take connections (docs/dev/facts/proxmox.md#certificates). */
 const OLD_WORKERS_MS = 5_000;
 
 /**

@@ -8,7 +8,7 @@ import type { PveNode } from "./pve-node.ts";
 
 /**
  * The first address of a node's name that is no loopback, by the system's resolver
- * (docs/facts/proxmox.md#name-and-address).
+ * (docs/dev/facts/proxmox.md#name-and-address).
  */
 export async function nodeAddress(name: string): Promise<string> {
   const addresses = await resolve(name);
@@ -34,7 +34,7 @@ export async function resolve(name: string): Promise<string[] | undefined> {
 }
 
 /**
- * A member's published address; without one the name is resolved here (docs/facts/proxmox.md#name-and-address,
+ * A member's published address; without one the name is resolved here (docs/dev/facts/proxmox.md#name-and-address,
  * remote_node_ip).
  */
 export async function remoteNodeAddress(node: PveNode, name: string): Promise<string> {

@@ -4,7 +4,7 @@ import { at, type PveNode } from "./pve-node.ts";
 
 /**
  * Writes a file as Proxmox's file_set_contents does: PATH.tmp.PID, then rename.
- * Throws `unable to open file 'PATH.tmp.PID' - Permission denied` (docs/facts/proxmox.md#cluster-file-system).
+ * Throws `unable to open file 'PATH.tmp.PID' - Permission denied` (docs/dev/facts/proxmox.md#cluster-file-system).
  */
 export async function setContents(
   node: PveNode,

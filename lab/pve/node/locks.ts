@@ -25,7 +25,7 @@ export async function withFileLock<T>(node: PveNode, path: `/${string}`, code: (
 
 /**
  * Runs `code` under a lock of the whole cluster, a folder in /etc/pve/priv/lock: making a folder is one
- * totally ordered message, so one member alone succeeds (docs/facts/proxmox.md#cluster-file-system). `release` gives
+ * totally ordered message, so one member alone succeeds (docs/dev/facts/proxmox.md#cluster-file-system). `release` gives
  * it back early.
  */
 export async function withClusterLock<T>(

@@ -12,7 +12,7 @@ const members = z.object({
     .record(z.string(), z.object({ id: z.number(), online: z.number(), ip: z.string().optional() }))
     .optional(),
 });
-/** /etc/pve/.members (docs/facts/proxmox.md#cluster-file-system). */
+/** /etc/pve/.members (docs/dev/facts/proxmox.md#cluster-file-system). */
 export type Members = z.infer<typeof members>;
 
 /** Who is in the cluster, as pmxcfs knows it; without `cluster` when standalone or started without corosync. */

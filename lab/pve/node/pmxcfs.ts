@@ -18,12 +18,12 @@ export class Pmxcfs {
     this.root = root;
   }
 
-  /** Throws as every Perl tool of Proxmox does while pmxcfs is down (docs/facts/proxmox.md#while-pmxcfs-is-down). */
+  /** Throws as every Perl tool of Proxmox does while pmxcfs is down (docs/dev/facts/proxmox.md#while-pmxcfs-is-down). */
   async assertUp(): Promise<void> {
     if (!(await this.answers())) throw refused();
   }
 
-  /** true when pmxcfs answers; it refuses for a while after each start (docs/facts/proxmox.md#while-pmxcfs-is-down). */
+  /** true when pmxcfs answers; it refuses for a while after each start (docs/dev/facts/proxmox.md#while-pmxcfs-is-down). */
   async answers(): Promise<boolean> {
     return (await this.ask("/ping", { method: "GET" }, 5_000).catch(() => undefined))?.ok ?? false;
   }

@@ -6,7 +6,7 @@ import { readSettings, type Settings } from "./settings.ts";
 
 /** The host that the programs run on, as every part of the mock sees it. */
 export interface PveNode {
-  /** `uname -n` up to the first dot (docs/facts/proxmox.md#name-and-address). */
+  /** `uname -n` up to the first dot (docs/dev/facts/proxmox.md#name-and-address). */
   readonly name: string;
   /** Stands before every path: empty on a host, a folder in unit tests. */
   readonly root: string;

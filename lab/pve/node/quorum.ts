@@ -4,7 +4,7 @@ import { at, type PveNode } from "./pve-node.ts";
 
 /**
  * true when /etc/pve is mounted and this node may write: the link `local` carries write bits
- * (docs/facts/proxmox.md#cluster-file-system).
+ * (docs/dev/facts/proxmox.md#cluster-file-system).
  */
 export async function isQuorate(node: PveNode): Promise<boolean> {
   const local = await lstat(at(node, "/etc/pve/local")).catch(() => undefined);

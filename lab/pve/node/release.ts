@@ -16,7 +16,7 @@ export type Release = z.infer<typeof release>;
 
 export const RELEASE_FILE = "/usr/share/lab-pve/release.json";
 
-/** The two releases that the lab plays; versions from docs/facts/proxmox.md#versions. */
+/** The two releases that the lab plays; versions from docs/dev/facts/proxmox.md#versions. */
 export const RELEASES: Readonly<Record<Release["name"], Release>> = {
   pve8: {
     name: "pve8",
@@ -55,7 +55,7 @@ function numbers(version: string): number[] {
   return version.split(/[.-]/).map(Number);
 }
 
-/** `pve-manager/9.1.2/9d436f37a0ac4172` (docs/facts/proxmox.md#versions). */
+/** `pve-manager/9.1.2/9d436f37a0ac4172` (docs/dev/facts/proxmox.md#versions). */
 export function managerLine({ pveManager, repoid }: Release): string {
   return `pve-manager/${pveManager}/${repoid}`;
 }

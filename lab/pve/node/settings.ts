@@ -2,7 +2,7 @@ import { readFile } from "node:fs/promises";
 
 /** Switches for tests, from /etc/default/lab-pve (`NAME=value` lines); pmxcfs reads IPC_DELAY there itself. */
 export interface Settings {
-  /** HANG_JOIN=1: a join never sees quorum and waits for ever (docs/facts/proxmox.md#a-failed-join). */
+  /** HANG_JOIN=1: a join never sees quorum and waits for ever (docs/dev/facts/proxmox.md#a-failed-join). */
   readonly hangJoin: boolean;
   /** DISK_SECONDS=5: what is done to a volume's data (copy, import, snapshot, rollback) takes so long, each. */
   readonly diskSeconds: number;

@@ -3,7 +3,7 @@ import { type ParamSchemas, schemaFor } from "./schema.ts";
 import { parseBoolean } from "./verify.ts";
 
 /**
- * Reads a command line as Proxmox's programs do (Perl's Getopt::Long, docs/facts/proxmox.md#command-line): `--opt
+ * Reads a command line as Proxmox's programs do (Perl's Getopt::Long, docs/dev/facts/proxmox.md#command-line): `--opt
  * value`, `-opt value`, `--opt=value`, unique beginnings of names, options and arguments mixed. A boolean takes an
  * optional value, and so swallows an argument that follows it. A list is an option given again and again, or all last
  * arguments. Throws 400 `unable to parse option`, `not enough arguments`, `too many arguments`, `unable to parse

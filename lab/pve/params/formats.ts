@@ -6,7 +6,7 @@ export function checkFormat(format: string, text: string): string | undefined {
   return check && !check.valid(text) ? check.error : undefined;
 }
 
-/** Node names, and cluster names (docs/facts/proxmox.md#name-and-address). */
+/** Node names, and cluster names (docs/dev/facts/proxmox.md#name-and-address). */
 export const NODE_NAME = /^[a-zA-Z0-9]([a-zA-Z0-9-]*[a-zA-Z0-9])?$/;
 
 const DNS_NAME = /^([a-zA-Z0-9]([a-zA-Z0-9-]*[a-zA-Z0-9])?)(\.[a-zA-Z0-9]([a-zA-Z0-9-]*[a-zA-Z0-9])?)*$/;

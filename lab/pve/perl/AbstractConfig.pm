@@ -1,6 +1,6 @@
 package PVE::AbstractConfig;
 
-# What tailmox uses of libpve-guest-common-perl (docs/facts/no-quorum.md).
+# What tailmox uses of libpve-guest-common-perl (docs/dev/facts/no-quorum.md).
 use strict;
 use warnings;
 use PVE::Cluster;

@@ -1,6 +1,6 @@
 package PVE::Cluster;
 
-# What tailmox uses of libpve-cluster-perl (docs/facts/no-quorum.md). The only files that it knows are those of guests.
+# What tailmox uses of libpve-cluster-perl (docs/dev/facts/no-quorum.md). The only files that it knows are those of guests.
 use strict;
 use warnings;
 use PVE::Tools;

@@ -1,6 +1,6 @@
 package PVE::LXC;
 
-# What tailmox uses of pve-container (docs/facts/proxmox.md#another-number). The mock's containers never run.
+# What tailmox uses of pve-container (docs/dev/facts/proxmox.md#another-number). The mock's containers never run.
 use strict;
 use warnings;
 use PVE::LXC::Config;

@@ -1,6 +1,6 @@
 package PVE::QemuConfig;
 
-# What tailmox uses of qemu-server (docs/facts/proxmox.md#another-number).
+# What tailmox uses of qemu-server (docs/dev/facts/proxmox.md#another-number).
 use strict;
 use warnings;
 use PVE::Tools;

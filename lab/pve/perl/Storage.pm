@@ -1,6 +1,6 @@
 package PVE::Storage;
 
-# What tailmox uses of libpve-storage-perl (docs/facts/proxmox.md#another-number), as doors to the mock's volumes.
+# What tailmox uses of libpve-storage-perl (docs/dev/facts/proxmox.md#another-number), as doors to the mock's volumes.
 use strict;
 use warnings;
 

@@ -1,6 +1,6 @@
 package PVE::Tools;
 
-# What tailmox uses of libpve-common-perl (docs/facts/proxmox.md#another-number).
+# What tailmox uses of libpve-common-perl (docs/dev/facts/proxmox.md#another-number).
 use strict;
 use warnings;
 use Fcntl ':flock';

@@ -8,7 +8,7 @@ import (
 )
 
 // nodeAddress resolves the host's own name as the C library does and takes the first address that is not
-// a loopback one (docs/facts/proxmox.md#name-and-address). So /etc/hosts decides, at start, what the others learn of
+// a loopback one (docs/dev/facts/proxmox.md#name-and-address). So /etc/hosts decides, at start, what the others learn of
 // this host.
 func nodeAddress(name string) (string, error) {
 	ctx, cancel := context.WithTimeout(context.Background(), 60*time.Second)

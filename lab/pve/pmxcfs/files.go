@@ -52,7 +52,7 @@ func (f *files) Do(op tree.Op) syscall.Errno {
 }
 
 // reloadCorosync is done by the member that made the change, a second later, while its caller waits
-// (docs/facts/proxmox.md#corosync-conf). By then the others have written their copies.
+// (docs/dev/facts/proxmox.md#corosync-conf). By then the others have written their copies.
 func (f *files) reloadCorosync() {
 	time.Sleep(time.Second)
 	ctx, cancel := context.WithTimeout(context.Background(), 30*time.Second)

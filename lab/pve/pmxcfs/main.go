@@ -2,7 +2,7 @@
 //go:debug netdns=cgo
 
 // Command pmxcfs stands in for Proxmox's cluster file system: /etc/pve, replicated between the members of a
-// corosync cluster, read-only without quorum. See ../../../docs/decisions.md#mocks.
+// corosync cluster, read-only without quorum. See ../../../docs/dev/decisions.md#mocks.
 package main
 
 import (

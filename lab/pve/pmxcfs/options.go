@@ -36,7 +36,7 @@ func parseOptions() options {
 	return o
 }
 
-// ownNodeName is `uname -n` cut at the first dot (docs/facts/proxmox.md#name-and-address).
+// ownNodeName is `uname -n` cut at the first dot (docs/dev/facts/proxmox.md#name-and-address).
 func ownNodeName() string {
 	name, err := os.Hostname()
 	if err != nil {
@@ -47,7 +47,7 @@ func ownNodeName() string {
 }
 
 // defaultIPCDelay in seconds: how long the other programs are refused after a start
-// (docs/facts/proxmox.md#while-pmxcfs-is-down).
+// (docs/dev/facts/proxmox.md#while-pmxcfs-is-down).
 const defaultIPCDelay = 2
 
 // readIPCDelay takes LAB_IPC_DELAY of the environment, else IPC_DELAY of a file of KEY=VALUE lines; seconds.

@@ -1,5 +1,5 @@
 #!/usr/bin/perl
-# On a real host, LXC runs this hook in a process of its own, which checks the quorum again (docs/facts/no-quorum.md).
+# On a real host, LXC runs this hook in a process of its own, which checks the quorum again (docs/dev/facts/no-quorum.md).
 use strict;
 use warnings;
 use PVE::LXC;

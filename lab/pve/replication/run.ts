@@ -23,7 +23,7 @@ export async function runDueJobs(node: PveNode): Promise<void> {
   }
 }
 
-/** One run, as docs/facts/zfs.md#what-proxmox-can-build-on tells it; its result goes into the state file. */
+/** One run, as docs/dev/facts/zfs.md#what-proxmox-can-build-on tells it; its result goes into the state file. */
 export async function runJob(node: PveNode, job: Job): Promise<void> {
   const before = await readState(node, job);
   const now = Math.floor(Date.now() / 1000);

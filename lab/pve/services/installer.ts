@@ -11,7 +11,7 @@ const DONE = "/var/lib/lab-pve/installed";
 
 /**
  * What a host that was installed long ago has on its disk, once at the first boot: the first user, the local storage,
- * root's ssh keys as a link into /etc/pve (docs/facts/proxmox.md#cluster-file-system), certificates and ticket keys.
+ * root's ssh keys as a link into /etc/pve (docs/dev/facts/proxmox.md#cluster-file-system), certificates and ticket keys.
  */
 export async function installerMain(): Promise<number> {
   const node = await openNode();

@@ -15,7 +15,7 @@ export async function pveGuestsMain([command]: readonly string[]): Promise<numbe
 
 /**
  * The task `startall`: starts this node's VMs with `onboot`. Without quorum nothing may be started, so it waits for
- * that, however long it takes (docs/facts/proxmox.md#joining-with-guests).
+ * that, however long it takes (docs/dev/facts/proxmox.md#joining-with-guests).
  */
 export async function startAll(node: PveNode, output: TaskOutput): Promise<void> {
   if (!(await isQuorate(node))) {

@@ -11,7 +11,7 @@ import { untilTerminated } from "./until-terminated.ts";
 
 const API_ROOT = "/api2/json";
 const LOGIN = "/access/ticket";
-/** Every 401 waits, against guessing (docs/facts/proxmox.md#tickets-and-errors). */
+/** Every 401 waits, against guessing (docs/dev/facts/proxmox.md#tickets-and-errors). */
 const DELAY_401_MS = 3_000;
 
 /** Port 8006: a page, and the API for root with a ticket, as far as a joiner and whoever looks at a cluster need it. */
@@ -38,7 +38,7 @@ export async function pveproxyMain(): Promise<number> {
 
 /**
  * Certificate and key that pveproxy presents: pveproxy-ssl if both files are there, else pve-ssl
- * (docs/facts/proxmox.md#certificates).
+ * (docs/dev/facts/proxmox.md#certificates).
  */
 async function servedCertificate(node: PveNode): Promise<{ cert: string; key: string }> {
   for (const name of ["pveproxy-ssl", "pve-ssl"]) {
@@ -71,7 +71,7 @@ async function answer(node: PveNode, message: IncomingMessage, response: ServerR
     const { status, errors } = error instanceof PveError ? error : new PveError("");
     const text = textOf(error).trimEnd();
     if (status === 401) await Bun.sleep(DELAY_401_MS);
-    // Who is refused before the call gets no body (docs/facts/proxmox.md#tickets-and-errors).
+    // Who is refused before the call gets no body (docs/dev/facts/proxmox.md#tickets-and-errors).
     const body = { data: null, message: `${text}\n`, ...(errors && { errors }) };
     send(response, status, text, json, status === 401 && path !== LOGIN ? "" : JSON.stringify(body));
   }
@@ -95,7 +95,7 @@ async function callApi(node: PveNode, path: string, url: URL, message: IncomingM
 }
 
 /**
- * Throws 401 with the words of docs/facts/proxmox.md#tickets-and-errors for everybody but root with a ticket, and a
+ * Throws 401 with the words of docs/dev/facts/proxmox.md#tickets-and-errors for everybody but root with a ticket, and a
  * token for changes.
  */
 async function assertRoot(node: PveNode, { headers, method }: IncomingMessage): Promise<void> {

@@ -46,7 +46,7 @@ export async function addStorage(node: PveNode, params: Params): Promise<void> {
   });
 }
 
-/** What Proxmox writes without being asked (docs/facts/proxmox.md#storage-defaults). */
+/** What Proxmox writes without being asked (docs/dev/facts/proxmox.md#storage-defaults). */
 async function ownSettings(
   node: PveNode,
   { type, storage, path, pool, mountpoint }: Params,

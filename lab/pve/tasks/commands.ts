@@ -5,7 +5,7 @@ import type { TaskOutput } from "./task.ts";
 type Argv = readonly [string, ...string[]];
 
 /**
- * Runs a command of a task; both of its streams go to the task's output (docs/facts/proxmox.md#command-line).
+ * Runs a command of a task; both of its streams go to the task's output (docs/dev/facts/proxmox.md#command-line).
  * Throws `ERRMSG: exit code N`, ERRMSG being `command '...' failed` unless given.
  */
 export async function taskCommand(

@@ -14,7 +14,7 @@ export interface TaskState extends Upid {
   readonly endtime?: number;
 }
 
-/** The log of a task (docs/facts/proxmox.md#tasks). */
+/** The log of a task (docs/dev/facts/proxmox.md#tasks). */
 export function logPath(upid: string): `/${string}` {
   const starttime = parseUpid(upid)?.starttime ?? 0;
   return `${TASKS}/${(starttime & 15).toString(16).toUpperCase()}/${upid}`;

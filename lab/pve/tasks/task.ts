@@ -21,7 +21,7 @@ export interface TaskKind {
 }
 
 /**
- * Runs work as a task: identifier, log, index (docs/facts/proxmox.md#tasks). Never throws for failing work: `status`
+ * Runs work as a task: identifier, log, index (docs/dev/facts/proxmox.md#tasks). Never throws for failing work: `status`
  * has `OK`, `WARNINGS: N` or the error text. SIGINT, SIGTERM, SIGQUIT end it with `received interrupt`.
  */
 export async function runTask(

@@ -1,4 +1,4 @@
-/** What a task's identifier says (docs/facts/proxmox.md#tasks). */
+/** What a task's identifier says (docs/dev/facts/proxmox.md#tasks). */
 export interface Upid {
   readonly upid: string;
   readonly node: string;

@@ -3,7 +3,7 @@ import { refuseTags } from "./policy.ts";
 import { refuse } from "./refuse.ts";
 import type { Asked, TailnetState } from "./state.ts";
 
-/** Devices: all in one answer, deleted one by one (docs/facts/tailscale.md#control-api). */
+/** Devices: all in one answer, deleted one by one (docs/dev/facts/tailscale.md#control-api). */
 export function answerDevices(asked: Asked, state: TailnetState): Response | undefined {
   const { method, path } = asked;
   if (path === "/devices" && method === "GET") {

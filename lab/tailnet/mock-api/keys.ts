@@ -3,7 +3,7 @@ import { refuseTags } from "./policy.ts";
 import { refuse } from "./refuse.ts";
 import type { Asked, TailnetState } from "./state.ts";
 
-/** Auth keys (docs/facts/tailscale.md#control-api, docs/facts/tailscale.md#tags-and-keys). */
+/** Auth keys (docs/dev/facts/tailscale.md#control-api, docs/dev/facts/tailscale.md#tags-and-keys). */
 export function answerKeys(asked: Asked, state: TailnetState): Response | undefined {
   const { method, path } = asked;
   const denied = asked.need(method === "GET" ? "auth_keys:read" : "auth_keys");

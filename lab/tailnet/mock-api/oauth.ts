@@ -1,6 +1,6 @@
 import type { TailnetState } from "./state.ts";
 
-/** RFC 6749 client credentials; a token lives an hour (docs/facts/tailscale.md#control-api). */
+/** RFC 6749 client credentials; a token lives an hour (docs/dev/facts/tailscale.md#control-api). */
 export function answerOauth(body: string, state: TailnetState): Response {
   const form = new URLSearchParams(body);
   if (form.get("grant_type") !== "client_credentials") return failed("unsupported_grant_type");

@@ -7,7 +7,7 @@ import { refuse } from "./refuse.ts";
 import type { Asked } from "./state.ts";
 import { DEFAULT_POLICY, type TailnetState } from "./state.ts";
 
-/** The policy file: read, validate, write (docs/facts/tailscale.md#policy-by-api). */
+/** The policy file: read, validate, write (docs/dev/facts/tailscale.md#policy-by-api). */
 export function answerPolicy(asked: Asked, state: TailnetState): Response | undefined {
   const { method, path, body } = asked;
   if (path === "/acl" && method === "GET") return asked.need("policy_file:read") ?? read(asked, state);
@@ -83,7 +83,7 @@ function definedTags(policy: string): string[] {
   return Object.keys(objectOf(objectOf(parse(policy)).tagOwners));
 }
 
-/** An OAuth client may assign exactly its own tags, or tags that those own (docs/facts/tailscale.md#control-api). */
+/** An OAuth client may assign exactly its own tags, or tags that those own (docs/dev/facts/tailscale.md#control-api). */
 export function refuseTags(
   tags: readonly string[],
   { clientTags }: Asked,
@@ -97,7 +97,7 @@ export function refuseTags(
   return refuse(400, `requested tags [${tags.join(" ")}] are invalid or not permitted`);
 }
 
-/** Some of what the hosted service looks at, in its words (docs/facts/tailscale.md#policy-tests). */
+/** Some of what the hosted service looks at, in its words (docs/dev/facts/tailscale.md#policy-tests). */
 function faultOf(text: string): string | undefined {
   const errors: ParseError[] = [];
   const policy: unknown = parse(text, errors, { allowTrailingComma: true });

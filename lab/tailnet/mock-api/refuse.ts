@@ -1,4 +1,4 @@
-/** A refusal in the API's form; `status` inside is sometimes absent there too (docs/facts/tailscale.md#control-api). */
+/** A refusal in the API's form; `status` inside is sometimes absent there too (docs/dev/facts/tailscale.md#control-api). */
 export function refuse(
   status: number,
   message: string,

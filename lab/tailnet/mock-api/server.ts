@@ -13,8 +13,8 @@ export interface MockApi {
 }
 
 /**
- * Plays Tailscale's control API v2 on 127.0.0.1 as the vendor documents it (docs/facts/tailscale.md#control-api,
- * docs/facts/tailscale.md#services), awkward truths included: 200 for a policy that fails its validation, 404 for
+ * Plays Tailscale's control API v2 on 127.0.0.1 as the vendor documents it (docs/dev/facts/tailscale.md#control-api,
+ * docs/dev/facts/tailscale.md#services), awkward truths included: 200 for a policy that fails its validation, 404 for
  * what the credential must not see, a key that is shown once, Services that get a new address when theirs is not sent
  * back.
  */
@@ -71,7 +71,7 @@ const PARTS: readonly (readonly [string, Part])[] = [
   ["/services", answerServices],
 ];
 
-/** Bearer, or Basic with the key as the user's name (docs/facts/tailscale.md#control-api). */
+/** Bearer, or Basic with the key as the user's name (docs/dev/facts/tailscale.md#control-api). */
 function bearer(headers: Headers): string {
   const [scheme, value = ""] = (headers.get("Authorization") ?? "").split(" ");
   if (scheme === "Bearer") return value;

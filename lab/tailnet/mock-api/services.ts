@@ -2,7 +2,7 @@ import { z } from "zod";
 import { refuse } from "./refuse.ts";
 import type { Asked, TailnetState } from "./state.ts";
 
-/** Services: PUT replaces the whole definition (docs/facts/tailscale.md#services). */
+/** Services: PUT replaces the whole definition (docs/dev/facts/tailscale.md#services). */
 export function answerServices(asked: Asked, state: TailnetState): Response | undefined {
   const { method, path, body } = asked;
   const [, name = "", rest] = /^\/services\/(svc:[^/]+)(\/devices)?$/.exec(decodeURIComponent(path)) ?? [];

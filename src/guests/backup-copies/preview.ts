@@ -80,7 +80,7 @@ function named(some: readonly PlannedBackup[]): string {
   return formatGuests(some.map(({ guest }) => guest.id));
 }
 
-/** gzip on one core (docs/evidence/README.md#backup-copies). */
+/** gzip on one core (docs/dev/evidence/README.md#backup-copies). */
 const BACKUP_BYTES_PER_MS = 24_000;
 
 const INTERRUPTIONS = {

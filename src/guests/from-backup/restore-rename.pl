@@ -6,7 +6,7 @@ use PVE::Storage;
 my ($vmid, @volumes) = @ARGV;
 my $storages = PVE::Storage::config();
 while (my ($volid, $name) = splice(@volumes, 0, 2)) {
-  # Proxmox does not repeat a rename if the dataset is busy for a moment (docs/facts/zfs.md#busy-datasets).
+  # Proxmox does not repeat a rename if the dataset is busy for a moment (docs/dev/facts/zfs.md#busy-datasets).
   for (my $left = 10; !eval { PVE::Storage::rename_volume($storages, $volid, $vmid, $name); 1 }; $left--) {
     die $@ if !$left || $@ !~ /dataset is busy/;
     sleep 1;

@@ -1,5 +1,5 @@
 /**
- * Restores a guest that has no replica from its backup (docs/facts/proxmox.md#restoring-a-backup).
+ * Restores a guest that has no replica from its backup (docs/dev/facts/proxmox.md#restoring-a-backup).
  *
  * The backup is restored under a spare VMID, while the guest still belongs to the failed node. Restoring over the guest
  * would delete its disks on shared storage, and its configuration if the restore fails. Only when the disks are complete

@@ -1,6 +1,6 @@
 /**
  * Plans Proxmox's own migration of the volumes that have no replica. It refuses whatever Proxmox would refuse only after
- * the guest's shutdown (docs/facts/proxmox.md#copying-local-disks).
+ * the guest's shutdown (docs/dev/facts/proxmox.md#copying-local-disks).
  */
 
 import { longTime, size } from "../../format.ts";

@@ -126,7 +126,7 @@ export async function planMigrations(
   };
 }
 
-/** HA gives a VM only 60 s to shut down (docs/facts/proxmox.md#shutting-down-and-migrating-a-guest). */
+/** HA gives a VM only 60 s to shut down (docs/dev/facts/proxmox.md#shutting-down-and-migrating-a-guest). */
 function mayBeForcedOff(migration: Migration): boolean {
   const { guest, target, way } = migration;
   const isRelocated = guest.ha !== undefined && way === "restart" && !isTakenFromHa(migration);

@@ -1,4 +1,4 @@
-/** Migrations between a node that keeps the guests' uids and an older one (docs/facts/proxmox.md#guest-identity). */
+/** Migrations between a node that keeps the guests' uids and an older one (docs/dev/facts/proxmox.md#guest-identity). */
 
 import type { NodeFacts } from "../../model/placement/node-facts.ts";
 import { isPendingSection } from "../../pve/guests/config.ts";

@@ -1,6 +1,6 @@
 /**
  * A shutdown request cannot be withdrawn. When Proxmox stops waiting for it, the guest may still power off at any later
- * time, for example after it has installed updates (docs/facts/proxmox.md#shutting-down-and-migrating-a-guest).
+ * time, for example after it has installed updates (docs/dev/facts/proxmox.md#shutting-down-and-migrating-a-guest).
  */
 
 import { reasonOf, UserError } from "../../errors.ts";

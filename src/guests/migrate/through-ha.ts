@@ -8,7 +8,7 @@ import type { Migration } from "./plan.ts";
 
 /**
  * Migrates a guest that HA manages. HA itself starts it elsewhere if it fails on the target. Only if HA gives up does this
- * clear the error and have it started on its old node (docs/facts/proxmox.md#shutting-down-and-migrating-a-guest).
+ * clear the error and have it started on its old node (docs/dev/facts/proxmox.md#shutting-down-and-migrating-a-guest).
  */
 export async function migrateThroughHa(
   cluster: Cluster,

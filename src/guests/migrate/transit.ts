@@ -1,6 +1,6 @@
 /**
  * Proxmox migrates a volume on ZFS only to ZFS, and converts volumes only within one node
- * (docs/facts/proxmox.md#copying-local-disks). A node with nothing but ZFS therefore needs a directory for the disks to
+ * (docs/dev/facts/proxmox.md#copying-local-disks). A node with nothing but ZFS therefore needs a directory for the disks to
  * pass through. Each guest gets a storage of its own for that, so that no other command can be using it, and the owner's
  * storages stay as they are. The guest can run from it, so it is removed only once the guest no longer names it.
  */

@@ -59,7 +59,7 @@ export async function learnCards(
   return { node: name, seen, gone };
 }
 
-/** The restore of a VM writes a configuration that has neither cards nor a lock (docs/facts/proxmox.md#restoring-a-backup). */
+/** The restore of a VM writes a configuration that has neither cards nor a lock (docs/dev/facts/proxmox.md#restoring-a-backup). */
 async function mayBeStub(node: Reader, name: string, guest: Guest): Promise<boolean> {
   const isRestoring = (await readListedTasks(node, guest.id, ["qmrestore"])).some(isUnderWay);
   // The task may have ended since the configuration was read.

@@ -1,6 +1,6 @@
 /**
  * A VM that returns to a NAT bridge by live migration remembers the MAC address of the imitated gateway. The bridge may
- * have another one, so the node announces itself (docs/facts/guest-network.md#nat-bridges).
+ * have another one, so the node announces itself (docs/dev/facts/guest-network.md#nat-bridges).
  */
 
 import type { Reader } from "../../host/host.ts";

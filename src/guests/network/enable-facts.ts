@@ -27,7 +27,7 @@ import { networkServicePart } from "./unit.ts";
 
 /**
  * dnsmasq-base has no unit, and installing nftables neither enables nor starts nftables.service, which would flush the
- * ruleset (docs/facts/guest-network.md#packages).
+ * ruleset (docs/dev/facts/guest-network.md#packages).
  */
 export const PACKAGES = ["nftables", "dnsmasq-base", "conntrack"];
 

@@ -80,7 +80,7 @@ async function planPackages(here: Host, node: string, missing: readonly string[]
   };
 }
 
-/** Without credentials, a missing approval would show only after a failover (docs/facts/guest-network.md#routes). */
+/** Without credentials, a missing approval would show only after a failover (docs/dev/facts/guest-network.md#routes). */
 function unapprovedSubnets({ lans, cards, newSubnets = [] }: NetworkTable, node: string): Problem[] {
   const own = newSubnets.filter((subnet) => lans.some((lan) => lan.subnet === subnet && isOnLan(lan, node)));
   if (own.length === 0) return [];

@@ -1,5 +1,5 @@
 /**
- * Plugs a guest's cards into the right bridges when it changes its node (docs/facts/guest-network.md#moving-a-guest).
+ * Plugs a guest's cards into the right bridges when it changes its node (docs/dev/facts/guest-network.md#moving-a-guest).
  *
  * 1. `recordMoves` notes in the table that the cards move, with their settings at home.
  * 2. The caller waits until the target has prepared their gateway (wait.ts).

@@ -1,4 +1,4 @@
-/** The /32 routes that a node advertises for guests, beside the owner's routes (docs/facts/guest-network.md#routes). */
+/** The /32 routes that a node advertises for guests, beside the owner's routes (docs/dev/facts/guest-network.md#routes). */
 
 import { UserError } from "../../errors.ts";
 import type { Host, Reader } from "../../host/host.ts";

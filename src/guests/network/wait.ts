@@ -62,7 +62,7 @@ export async function untilPrepared(node: Reader, cards: readonly Pick<Card, "ma
 
 /**
  * Waits until the tailnet routes the addresses of these offsite cards to a node, and returns the cards for which that
- * was not seen in time. A route that is not approved causes no error anywhere (docs/facts/guest-network.md#routes).
+ * was not seen in time. A route that is not approved causes no error anywhere (docs/dev/facts/guest-network.md#routes).
  */
 export async function untilRouted<T extends Pick<Card, "address">>(
   cluster: Cluster,

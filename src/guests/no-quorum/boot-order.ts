@@ -1,6 +1,6 @@
 /**
  * Reads what systemd still runs before Proxmox's own start of the guests. A fixed `After=` could neither name the owner's
- * units nor leave out those that need the guests (docs/facts/no-quorum.md#systemd).
+ * units nor leave out those that need the guests (docs/dev/facts/no-quorum.md#systemd).
  */
 
 import type { Reader } from "../../host/host.ts";

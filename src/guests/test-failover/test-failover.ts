@@ -386,7 +386,7 @@ function deleteLeftover(cluster: Cluster, clone: GuestSetup): Step {
 
 /**
  * Older versions of qemu-server run the phase post-stop after `qm stop` has returned, and only if the configuration still
- * exists (docs/facts/proxmox.md#hookscripts).
+ * exists (docs/dev/facts/proxmox.md#hookscripts).
  */
 const POST_STOP_MS = 10_000;
 

@@ -86,7 +86,7 @@ function ownFinding(name: string, days: number, hasCustom: boolean): Finding {
   };
 }
 
-/** Nothing renews it (docs/facts/proxmox.md#certificates). */
+/** Nothing renews it (docs/dev/facts/proxmox.md#certificates). */
 function authorityFinding(days: number): Finding {
   return {
     id: "certificate",

@@ -83,7 +83,7 @@ function formatSkew(ms: number): string {
   return Math.abs(ms) < 120_000 ? `${Math.round(Math.abs(ms) / 1000)} s` : longTime(Math.abs(ms));
 }
 
-/** Proxmox counts from a job's last attempt, even if that is a year ahead (docs/facts/zfs.md#postponing-a-job). */
+/** Proxmox counts from a job's last attempt, even if that is a year ahead (docs/dev/facts/zfs.md#postponing-a-job). */
 function jobsInFuture(facts: InspectedCluster): Finding[] {
   const { members } = facts;
   return members.flatMap(({ name, futureJobs = [] }): Finding[] => {

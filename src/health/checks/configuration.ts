@@ -18,7 +18,7 @@ export const configurationChecks: readonly Check[] = [
   givenUp,
   removedHosts,
   // The key is repaired first, because a reload of corosync also reads the key
-  // (docs/facts/corosync.md#reload-and-drift).
+  // (docs/dev/facts/corosync.md#reload-and-drift).
   otherKey,
   oldConf,
   otherConf,
@@ -26,7 +26,7 @@ export const configurationChecks: readonly Check[] = [
 
 /**
  * pmxcfs can wait forever for a node that corosync has already dropped. Nobody can write to /etc/pve then, although
- * every node reports quorum (docs/facts/proxmox.md#after-a-split).
+ * every node reports quorum (docs/dev/facts/proxmox.md#after-a-split).
  */
 function frozen(facts: InspectedCluster): Finding[] {
   const waiting = facts.members.filter(({ waitsForMs }) => waitsForMs !== undefined);
@@ -88,7 +88,7 @@ export function hangs({ members }: InspectedCluster): Finding[] {
     }));
 }
 
-/** A login with a password does not read /etc/pve (docs/facts/proxmox.md#a-hanging-etcpve). */
+/** A login with a password does not read /etc/pve (docs/dev/facts/proxmox.md#a-hanging-etcpve). */
 function onHangingNode({ name, address }: InspectedNode, command: string): string {
   return (
     `on ${name}: ${command}. SSH keys do not work there, so log in at its console or with root's password: ` +

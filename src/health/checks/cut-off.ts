@@ -65,7 +65,7 @@ const STATES: Readonly<Record<string, string>> = {
 
 /**
  * After a logout, `tailscale up` would use Tailscale's own control server, no tag, and settings that harm a cluster
- * (docs/facts/tailscale.md#logout).
+ * (docs/dev/facts/tailscale.md#logout).
  */
 function loginAdvice({ name, tailnet, prefs, login }: InspectedNode): string {
   const tags = tailnet?.self.tags ?? [];
@@ -144,7 +144,7 @@ export async function withControlServerTried(
   // Unlike tailscaled's own connection, this one would pass through the exit node, which may be at the failed site.
   if (!own?.tailnet?.self.online || !url || own.prefs?.exitNode) return facts;
   const { kind } = await here.tryTcp(...endpointOf(url), 3_000);
-  // A refusal also proves that the network works, but an unreachable router looks the same (docs/facts/hosts.md#network-cards).
+  // A refusal also proves that the network works, but an unreachable router looks the same (docs/dev/facts/hosts.md#network-cards).
   if (kind === "open" || (kind === "refused" && !uplinkCause(own))) return facts;
   const tailnet = { ...own.tailnet, self: { ...own.tailnet.self, online: false } };
   return { ...facts, members: facts.members.map((node) => (node === own ? { ...own, tailnet } : node)) };

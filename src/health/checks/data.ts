@@ -27,7 +27,7 @@ export const dataChecks: readonly Check[] = [
   haStuck,
 ];
 
-/** This can also happen on a standalone host (docs/facts/proxmox.md#the-database). */
+/** This can also happen on a standalone host (docs/dev/facts/proxmox.md#the-database). */
 export function lostLogs({ members }: InspectedCluster): Finding[] {
   return members.filter(({ hasLostLog }) => hasLostLog).map(({ name }) => lostLog(name));
 }
@@ -210,7 +210,7 @@ function haRisk({ members }: InspectedCluster): Finding[] {
   const here = members.find((member) => member.here);
   const known = [...(here?.echoes.values() ?? [])].flatMap(({ rttMs }) => rttFigures(rttMs)?.median ?? []);
   // An outage lasts for the token and consensus timeouts plus 15 rotations
-  // (docs/facts/corosync.md#symbols-and-formulas). A rotation takes at least the round trip to the farthest node, and
+  // (docs/dev/facts/corosync.md#symbols-and-formulas). A rotation takes at least the round trip to the farthest node, and
   // at most the sum of all round trips.
   const least = timersMs + 15 * Math.max(0, ...known);
   const most = timersMs + 15 * known.reduce((sum, rtt) => sum + rtt, 0);

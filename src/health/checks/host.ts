@@ -101,7 +101,7 @@ function disabledUnits({ members }: InspectedCluster): Finding[] {
   });
 }
 
-/** Proxmox records the key when pveproxy starts (docs/facts/proxmox.md#ssh-between-members). */
+/** Proxmox records the key when pveproxy starts (docs/dev/facts/proxmox.md#ssh-between-members). */
 function newHostKeys({ members }: InspectedCluster): Finding[] {
   return members
     .filter(({ condition }) => condition?.hasNewHostKey)

@@ -108,7 +108,7 @@ function isOnline({ quorum, id }: InspectedNode): boolean {
 
 /**
  * On a path that silently drops large packets, quorum and links look healthy, but /etc/pve hangs
- * (docs/facts/corosync.md#mtu).
+ * (docs/dev/facts/corosync.md#mtu).
  */
 function bigPackets(facts: InspectedCluster): Finding[] {
   const bad = pairsOf(facts).filter(([from, to]) => {
@@ -128,7 +128,7 @@ function bigPackets(facts: InspectedCluster): Finding[] {
   ];
 }
 
-/** Finds links with packet loss, and uses the forecast to say how much it matters (docs/latency.md). */
+/** Finds links with packet loss, and uses the forecast to say how much it matters (docs/howto/links.md). */
 function lossy(facts: InspectedCluster): Finding[] {
   const online = facts.members.filter(isOnline);
   // Both ends measure the same link. The worse result counts, as on the monitoring dashboard.
@@ -253,7 +253,7 @@ function restless({ members }: InspectedCluster): Finding[] {
 
 const MANY = 4;
 
-/** Finds nodes that had to retransmit many messages (docs/facts/corosync.md#cmap). */
+/** Finds nodes that had to retransmit many messages (docs/dev/facts/corosync.md#cmap). */
 function repeated({ members }: InspectedCluster): Finding[] {
   const bad = members.flatMap(({ name, messages }) =>
     messages !== undefined && messages.sent >= 1_000 && messages.repeated / messages.sent > 0.05

@@ -11,7 +11,7 @@ export const versionChecks: readonly Check[] = [oldCorosync, apart, uidsApart, t
 
 /**
  * The newest corosync of each Proxmox VE release, and the problem of older ones
- * (docs/facts/corosync.md#packages-and-security).
+ * (docs/dev/facts/corosync.md#packages-and-security).
  */
 const COROSYNC = [
   {

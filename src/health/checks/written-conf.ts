@@ -33,7 +33,7 @@ function sameIds(facts: InspectedCluster): Finding[] {
 /**
  * `two_node` is meant for nodes that can power each other off. Between sites it lets both keep quorum. A low
  * `expected_votes` does the same for a node that boots, although running nodes never lower theirs
- * (docs/facts/corosync.md#votes).
+ * (docs/dev/facts/corosync.md#votes).
  */
 function tieKeys(facts: InspectedCluster): Finding[] {
   const text = newestConf(facts) ?? "";

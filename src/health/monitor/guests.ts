@@ -13,7 +13,7 @@ import { joinStates, parseReplicationState } from "../../pve/replication/state.t
 import type { ClusterView } from "./view.ts";
 
 /**
- * Lists a node's guests and the result of each one's last backup, from vzdump's logs (docs/facts/proxmox.md#backups).
+ * Lists a node's guests and the result of each one's last backup, from vzdump's logs (docs/dev/facts/proxmox.md#backups).
  * Templates are left out, because they do not change.
  */
 export function guestsProbe(node: string): Probe {

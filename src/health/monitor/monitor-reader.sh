@@ -21,7 +21,7 @@ probe() {
   esac
   [ ! -e @NETWORK_UNIT@ ] || set -- "$@" @NETWORK_PROBES@
   # systemctl costs the most, and systemd changes this directory whenever a service starts or ends
-  # (docs/facts/hosts.md#the-state-of-units). Every sixth round catches the rest, such as a stopped timer.
+  # (docs/dev/facts/hosts.md#the-state-of-units). Every sixth round catches the rest, such as a stopped timer.
   # shellcheck disable=SC3013
   if [ $round -ge $units_due ] || [ ! -d /run/systemd/units ] || ! [ units.asked -nt /run/systemd/units ]; then
     units_due=$round

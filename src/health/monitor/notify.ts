@@ -27,7 +27,7 @@ export interface Channel {
 
 /**
  * Sends mail to root through this node's mail server. Proxmox passes it to its notification system or forwards it
- * (docs/facts/proxmox.md#mail-to-root). It uses SMTP, because sendmail needs a privilege that the monitor lacks.
+ * (docs/dev/facts/proxmox.md#mail-to-root). It uses SMTP, because sendmail needs a privilege that the monitor lacks.
  */
 export function mailToRoot(node: string, port = 25): Channel {
   return {

@@ -80,7 +80,7 @@ const PASSED_ON: Readonly<
   networkTable: () => undefined,
   ...STORAGE_FILTERS,
   tailnet: membersOnly,
-  // Tailscale removes the node's keys itself (docs/facts/tailscale.md#status), but this does not rely on it.
+  // Tailscale removes the node's keys itself (docs/dev/facts/tailscale.md#status), but this does not rely on it.
   prefs: (text) => JSON.stringify({ ...prefsJson.safeParse(parseJson(text)).data, Config: undefined }),
 };
 

@@ -25,9 +25,9 @@ import { ALL_UNITS, splitUnits, UNIT_PROBES } from "./unit-probes.ts";
  * The directory in which the reader leaves its results for the monitor.
  *
  * Most facts can only be read by root, and a user whom corosync admits through uidgid.d may also kill nodes and change
- * its settings (docs/facts/corosync.md#who-may-ask-corosync). A small script therefore reads as root and takes no
+ * its settings (docs/dev/facts/corosync.md#who-may-ask-corosync). A small script therefore reads as root and takes no
  * input. The monitor, which is exposed to the network, sees only these files and can change nothing
- * (docs/decisions.md#monitor).
+ * (docs/dev/decisions.md#monitor).
  */
 export const FACTS_DIR = "/run/tailmox-monitor/facts";
 
@@ -81,7 +81,7 @@ function partOf(probe: string): Part {
 
 /**
  * corosync logs each change of a link, the membership or the configuration
- * (docs/facts/corosync.md#tools-and-log-lines). The reader follows the log, and so reacts at once without polling.
+ * (docs/dev/facts/corosync.md#tools-and-log-lines). The reader follows the log, and so reacts at once without polling.
  */
 const EVENTS = "link: [0-9]+ is (up|down)|Members\\[|Config reload requested";
 

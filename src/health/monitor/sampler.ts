@@ -192,7 +192,7 @@ function linksOf({ members }: InspectedCluster): Link[] {
 
 /**
  * Estimates the time of a small write to /etc/pve, which takes two rotations of corosync's token
- * (docs/facts/proxmox.md#delays-and-stale-names). Returns null if the round-trip time between any two neighbours in the
+ * (docs/dev/facts/proxmox.md#delays-and-stale-names). Returns null if the round-trip time between any two neighbours in the
  * ring is unknown.
  */
 function writeTime(ring: readonly string[], links: readonly Link[]): number | null {

@@ -1,7 +1,7 @@
 # Prints "TOOL VMID OWNER LOCK" for each guest process on this node, also for those that qm and pct do not list because
 # the node lacks their configuration. OWNER is "-" if no node has one, and "?" if that is unknown. LOCK is "-" for none.
 # "idle VMID" follows for a guest with the lock "migrate" if no task on this node is migrating it.
-# The optional argument is the root directory. See docs/facts/proxmox.md#guest-processes.
+# The optional argument is the root directory. See docs/dev/facts/proxmox.md#guest-processes.
 use strict;
 my $root = $ARGV[0] // '';
 

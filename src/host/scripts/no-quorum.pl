@@ -2,7 +2,7 @@
 #
 # This module is loaded into single runs of Proxmox's unchanged programs. If the node has no quorum when such a run begins,
 # it lets that process start and stop the listed guests without a write to /etc/pve. Otherwise it does nothing. Run as a
-# program, it prints "ok", or why it does not fit the installed Proxmox. See docs/facts/no-quorum.md.
+# program, it prints "ok", or why it does not fit the installed Proxmox. See docs/dev/facts/no-quorum.md.
 package TailmoxNoQuorum;
 use strict;
 use warnings;

@@ -1,6 +1,6 @@
 use strict;
 use warnings;
-# Prints the kernel's estimate of its clock's largest error, in microseconds (docs/facts/hosts.md#the-clock).
+# Prints the kernel's estimate of its clock's largest error, in microseconds (docs/dev/facts/hosts.md#the-clock).
 open my $file, "<", "/proc/sys/kernel/arch" or exit 1;
 chomp(my $arch = <$file>);
 my $adjtimex = { x86_64 => 159, aarch64 => 171 }->{$arch} // exit 1;

@@ -60,7 +60,7 @@ sub print_manager {
 }
 
 my @config = lines_of($main);
-# pvecm replaces the first such line, even a comment, or else appends one (docs/facts/hosts.md#roots-login).
+# pvecm replaces the first such line, even a comment, or else appends one (docs/dev/facts/hosts.md#roots-login).
 if ($when eq "joined" && !grep { /^PermitRootLogin\s+yes\s*$/ } @config) {
   # This address is reserved for documentation, and stands for anybody outside the cluster.
   print_settings("outside-before", "192.0.2.1", @config);

@@ -18,7 +18,7 @@ sub content {
 }
 # Returns the version of the paths as soon as it differs from the given one, or when the time is over. pmxcfs sends no
 # events, and asking it is expensive, so they are read only if it has written to its log, or after EVERY seconds
-# (docs/facts/proxmox.md#noticing-changes).
+# (docs/dev/facts/proxmox.md#noticing-changes).
 sub watch {
   my ($log, $left, $every, $known, @paths) = @_;
   my $is_precise = eval { require Time::HiRes };

@@ -8,7 +8,7 @@ import SHAPER_TEMPLATE from "./shaper.sh" with { type: "text" };
 import { PROBE_PORT } from "./stream.ts";
 
 /**
- * The service is tied to tailscaled, which recreates its interface at every start (docs/facts/tailscale.md#full-lines),
+ * The service is tied to tailscaled, which recreates its interface at every start (docs/dev/facts/tailscale.md#full-lines),
  * so a shaper that is still working on the old interface must start again. There is no start limit, because reaching it
  * would also stop the path unit permanently. Neither unit needs tailmox to be installed.
  */
@@ -56,7 +56,7 @@ WantedBy=multi-user.target
  * - If several nodes together could saturate the downlink, incoming traffic passes through an ifb interface with the
  *   same classes. Each sender knows only its own streams, and its TCP slows down in response.
  * - BBR is set on routes in a table that is consulted just before Tailscale's. As the host's default it would also
- *   apply to its containers (docs/decisions.md#bandwidth).
+ *   apply to its containers (docs/dev/decisions.md#bandwidth).
  *
  * The installed text is compared with this one, so any edit makes the shapers of all clusters count as outdated. That
  * is why the directives for shellcheck are left out.

@@ -29,7 +29,7 @@ interface Streamed {
 
 /**
  * Sends data from one node to another at full speed. It uses BBR, which also finds the rate of a lossy link
- * (docs/facts/tailscale.md#full-lines). With 0 seconds it only connects. Throws E_BANDWIDTH_PORT if it cannot connect.
+ * (docs/dev/facts/tailscale.md#full-lines). With 0 seconds it only connects. Throws E_BANDWIDTH_PORT if it cannot connect.
  */
 export async function stream(
   from: StreamEnd,
@@ -104,6 +104,6 @@ export function arrivalRate(samples: readonly Sample[]): number | undefined {
 
 /**
  * Providers count whole packets. A packet of 1280 bytes has 1228 bytes of payload, and WireGuard, UDP and IP add 60
- * bytes (docs/facts/tailscale.md#paths).
+ * bytes (docs/dev/facts/tailscale.md#paths).
  */
 export const WIRE_SHARE = 1340 / 1228;

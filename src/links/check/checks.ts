@@ -14,7 +14,7 @@ const MOST_LOST = 0.25;
 
 /**
  * Reports that no ping or too few were answered. At 8 % loss, only 2 tests in 100 lose 5 or more of 20 pings
- * (docs/facts/corosync.md#simulation).
+ * (docs/dev/facts/corosync.md#simulation).
  */
 export function icmpObstacles({ sent, rttMs, refusal }: Echoes): Obstacle[] {
   const common = { check: "icmp", code: "E_PEER_UNREACHABLE" } as const;
@@ -50,7 +50,7 @@ export function icmpObstacles({ sent, rttMs, refusal }: Echoes): Obstacle[] {
   ];
 }
 
-/** That firewall drops pings even from the set "management" (docs/facts/proxmox.md#the-nftables-firewall). */
+/** That firewall drops pings even from the set "management" (docs/dev/facts/proxmox.md#the-nftables-firewall). */
 const OPEN_FIREWALL =
   "If that host uses the Proxmox firewall, run tailmox up there, which adds the missing rules";
 const FIND_DROP = `run tailmox tailnet policy check --remote. ${OPEN_FIREWALL}`;
@@ -69,7 +69,7 @@ export function icmpWarnings({ sent, rttMs }: Echoes): Finding[] {
   ];
 }
 
-/** Hosts cannot form a cluster without these ports (docs/facts/proxmox.md#ports-and-services). */
+/** Hosts cannot form a cluster without these ports (docs/dev/facts/proxmox.md#ports-and-services). */
 export const NEEDED_PORTS = [22, 8006] as const;
 /** `tailscale serve` offers the web interface on this port. A cluster does not depend on it. */
 export const WEB_PORT = 443;
@@ -115,7 +115,7 @@ export function tcpObstacles(ports: ReadonlyMap<number, TcpAnswer>, pingsRefused
 
 /**
  * The packet sizes to test: Tailscale's MTU, the knet_mtu for paths that drop that size, and the size with which knet
- * starts (docs/facts/corosync.md#mtu).
+ * starts (docs/dev/facts/corosync.md#mtu).
  */
 export const LADDER = [1280, 1200, 576] as const;
 const [WHOLE, ENOUGH] = LADDER;
@@ -124,7 +124,7 @@ const LIKELY = "a network between the hosts has an MTU below 1360, and its route
 
 /**
  * If tokens get through but the data of /etc/pve does not, the cluster is quorate and hangs
- * (docs/facts/corosync.md#mtu).
+ * (docs/dev/facts/corosync.md#mtu).
  */
 export function mtuObstacles({ largest, ownMtu }: PacketSizes, pingsPass: boolean): Obstacle[] {
   if (!pingsPass || (largest !== undefined && largest >= ENOUGH)) return [];
@@ -196,7 +196,7 @@ function major(version: string): string {
   return version.split(".")[0] ?? "";
 }
 
-/** A relayed path works, and the forecast says whether it is good enough (docs/facts/tailscale.md#paths). */
+/** A relayed path works, and the forecast says whether it is good enough (docs/dev/facts/tailscale.md#paths). */
 export function pathWarnings(name: string, path: Path): Finding[] {
   if (path.kind !== "DERP") return [];
   const region = path.region === "" ? "" : ` (${path.region})`;
@@ -212,7 +212,7 @@ export function pathWarnings(name: string, path: Path): Finding[] {
 
 /**
  * First contact uses a relay, so up to this many Tailscale pings wait for a direct path
- * (docs/facts/tailscale.md#paths).
+ * (docs/dev/facts/tailscale.md#paths).
  */
 export const WAKING_PINGS = 3;
 
@@ -276,7 +276,7 @@ export function nameObstacles(one: Named, others: readonly Named[]): Obstacle[] 
 
 /**
  * Warns about accepted subnet routes that overlap this host's own networks. Tailscale's routing table takes priority
- * over the main one, so packets for the LAN would go into the tunnel (docs/facts/tailscale.md#settings-that-hurt).
+ * over the main one, so packets for the LAN would go into the tunnel (docs/dev/facts/tailscale.md#settings-that-hurt).
  */
 export function routeWarnings(
   { acceptRoutes }: Pick<Prefs, "acceptRoutes">,

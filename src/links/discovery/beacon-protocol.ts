@@ -6,7 +6,7 @@ import type { Membership } from "../../pve/types.ts";
 
 /**
  * The beacon uses the ports of corosync's links 0 to 7, which a cluster's tailnet policy allows anyway
- * (docs/facts/proxmox.md#ports-and-services).
+ * (docs/dev/facts/proxmox.md#ports-and-services).
  */
 export const BEACON_PORTS = [5405, 5406, 5407, 5408, 5409, 5410, 5411, 5412] as const;
 
@@ -35,7 +35,7 @@ export interface Part {
 
 export const SPEAKS = 1;
 
-/** With the IP and UDP headers, this fits into the tunnel's 1280 bytes (docs/facts/tailscale.md#paths). */
+/** With the IP and UDP headers, this fits into the tunnel's 1280 bytes (docs/dev/facts/tailscale.md#paths). */
 export const LONGEST_PACKET = 1_190;
 
 /**

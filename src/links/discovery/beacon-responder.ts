@@ -50,7 +50,7 @@ interface AnswerSpec {
 /**
  * Serves echoes and this host's facts to tagged peers, on each of the UDP ports 5405 to 5412 that is free. No secret is
  * needed, because the tunnel authenticates the source address and the local tailscaled knows which addresses have the
- * tag. Tailscale drops packets from elsewhere that claim such a source (docs/facts/tailscale.md#packet-filter). A reply
+ * tag. Tailscale drops packets from elsewhere that claim such a source (docs/dev/facts/tailscale.md#packet-filter). A reply
  * is never longer than its request, and untagged hosts get none.
  */
 export async function startResponder(reader: Reader, spec: AnswerSpec): Promise<Responder> {

@@ -70,7 +70,7 @@ function isFree(address: string, port: number): Promise<boolean> {
   return new Promise((resolve) => {
     const socket = createSocket("udp4");
     const end = (free: boolean) => socket.close(() => resolve(free));
-    // A missing address is not a conflict, and corosync binds it anyway (docs/facts/proxmox.md#ports-and-services).
+    // A missing address is not a conflict, and corosync binds it anyway (docs/dev/facts/proxmox.md#ports-and-services).
     socket.once("error", (error: NodeJS.ErrnoException) => end(error.code !== "EADDRINUSE"));
     socket.bind({ address, port, exclusive: true }, () => end(true));
   });

@@ -7,7 +7,7 @@ import { type TotemSettings, type TotemTimers, totemTimers } from "./timers.ts";
 export interface RingFigures {
   rotationMs: number;
   timers: TotemTimers;
-  /** Without loss, a small change in /etc/pve takes two rotations (docs/facts/proxmox.md#delays-and-stale-names). */
+  /** Without loss, a small change in /etc/pve takes two rotations (docs/dev/facts/proxmox.md#delays-and-stale-names). */
   fileChangeMs: number;
   /** The time until all nodes have agreed on a message, given the loss of the links. */
   writeLatencyMs: { mean: number; p99: number };
@@ -24,8 +24,8 @@ export interface RingFigures {
 }
 
 /**
- * Evaluates the formulas of docs/facts/corosync.md#symbols-and-formulas, which were checked against runs of real
- * corosync (docs/facts/corosync.md#outages).
+ * Evaluates the formulas of docs/dev/facts/corosync.md#symbols-and-formulas, which were checked against runs of real
+ * corosync (docs/dev/facts/corosync.md#outages).
  */
 export function ringFigures(mesh: Mesh, order: readonly number[], settings: TotemSettings): RingFigures {
   const timers = totemTimers(settings, mesh.hosts.length);
@@ -48,7 +48,7 @@ export function ringFigures(mesh: Mesh, order: readonly number[], settings: Tote
     outageMs: {
       crash: timers.tokenMs + timers.consensusMs + 15 * survivors,
       // A clean leave takes 15 to 16 rotations of the remaining ring, plus a constant. Both numbers are fitted to
-      // docs/facts/corosync.md#outages and stability-endings.json.
+      // docs/dev/facts/corosync.md#outages and stability-endings.json.
       leave: 245 + 15.1 * survivors,
     },
     joinMs: { stall: 16 * rotation, usable: 3 * effectivePingIntervalMs(timers) + 16 * rotation },
@@ -62,8 +62,8 @@ export function ringFigures(mesh: Mesh, order: readonly number[], settings: Tote
 }
 
 /**
- * Adds corosync's processing time, 0.3 to 1 ms per node, to a rotation (docs/facts/corosync.md#symbols-and-formulas,
- * docs/evidence/ring.json).
+ * Adds corosync's processing time, 0.3 to 1 ms per node, to a rotation (docs/dev/facts/corosync.md#symbols-and-formulas,
+ * docs/dev/evidence/ring.json).
  */
 export function workedRotationMs(rotation: number, hosts: number): number {
   return rotation + 0.3 * hosts;
@@ -107,7 +107,7 @@ export interface LossyRotation {
 
 /**
  * Calculates the distribution of lost token packets in a rotation, for up to `most` losses. It is the sum of one
- * geometric variable per hop, which is exact even if the hops differ (docs/facts/corosync.md#token-loss).
+ * geometric variable per hop, which is exact even if the hops differ (docs/dev/facts/corosync.md#token-loss).
  */
 export function lossyRotation(hopLoss: readonly number[], most: number): LossyRotation {
   // The tail is summed from its far end, because 1 minus the rest would round a tail of 1e-20 to zero.
@@ -137,7 +137,7 @@ export function lossyRotation(hopLoss: readonly number[], most: number): LossyRo
 
 /**
  * Returns the number of lost token packets at which a rotation exceeds the token timeout (kmin in
- * docs/facts/corosync.md#symbols-and-formulas).
+ * docs/dev/facts/corosync.md#symbols-and-formulas).
  */
 export function lossesThatBreak(tokenMs: number, rotationMs: number, retransmitMs: number): number {
   return Math.max(0, Math.floor((tokenMs - rotationMs) / retransmitMs) + 1);

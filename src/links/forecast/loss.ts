@@ -2,7 +2,7 @@ import type { Link } from "./matrix.ts";
 import { linksOf, type Mesh } from "./mesh.ts";
 import type { TotemTimers } from "./timers.ts";
 
-/** This loss is assumed where none was seen (docs/facts/corosync.md#simulation). */
+/** This loss is assumed where none was seen (docs/dev/facts/corosync.md#simulation). */
 export const UNSEEN_LOSS = 0.0005;
 /** Up to this much loss is considered possible on a link whose loss was not measured. */
 export const UNMEASURED_LOSS = 0.05;
@@ -56,11 +56,11 @@ function likelyLoss(link: Link): number {
   return link.sent === undefined ? UNSEEN_LOSS : Math.min(UNSEEN_LOSS, 0.5 / link.sent);
 }
 
-/** knet checks its links at this interval (threads_timer_res; docs/facts/corosync.md#knet-links). */
+/** knet checks its links at this interval (threads_timer_res; docs/dev/facts/corosync.md#knet-links). */
 const KNET_TICK_MS = 200;
 /**
  * After a link has gone down, its ping timeout is multiplied by ten, and the factor shrinks by one each second
- * (docs/facts/corosync.md#knet-links).
+ * (docs/dev/facts/corosync.md#knet-links).
  */
 export const KNET_PATIENCE_MS = 9000;
 
@@ -89,7 +89,7 @@ export function downAfterMs(link: KnetLink, timers: TotemTimers, pongMs = link.r
 
 /**
  * Returns how many consecutive pings must be lost for the link to go down, given the RTTs of the pongs before and after
- * the gap (docs/facts/corosync.md#symbols-and-formulas, docs/facts/corosync.md#one-lost-ping). 0 means that a late pong
+ * the gap (docs/dev/facts/corosync.md#symbols-and-formulas, docs/dev/facts/corosync.md#one-lost-ping). 0 means that a late pong
  * is enough.
  */
 export function pingsThatDrop(
@@ -117,7 +117,7 @@ export function dropCounts(link: KnetLink, timers: TotemTimers): Map<number, num
 
 /**
  * Returns how often per ms a link is marked down, allowing for the longer timeout that follows each occurrence
- * (docs/facts/corosync.md#one-lost-ping).
+ * (docs/dev/facts/corosync.md#one-lost-ping).
  */
 export function linkDownRate(link: KnetLink, timers: TotemTimers): number {
   const q = link.pingLoss;

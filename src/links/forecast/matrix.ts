@@ -68,7 +68,7 @@ const matrixSchema = z.object({
 export type HostBursts = z.output<typeof burstsSchema>;
 export type LatencyMatrixFile = z.output<typeof matrixSchema>;
 
-/** The forecast for this many hosts takes a few seconds at most (docs/latency.md#the-matrix-file). */
+/** The forecast for this many hosts takes a few seconds at most (docs/howto/links.md#the-matrix-file). */
 export const MOST_HOSTS = 100;
 
 /** Throws E_MATRIX if there are more hosts than `tailmox forecast` can handle. */

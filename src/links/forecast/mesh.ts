@@ -6,7 +6,7 @@ export type Mesh = LatencyMatrix;
 
 /**
  * Checks that the matrix is a full mesh, because nothing less can be forecast: among five hosts, one broken link caused
- * 23 membership changes in 25 s and the cluster never settled (docs/facts/corosync.md#what-breaks-a-cluster). Throws
+ * 23 membership changes in 25 s and the cluster never settled (docs/dev/facts/corosync.md#what-breaks-a-cluster). Throws
  * E_MATRIX, E_DEAD_PAIR or E_MATRIX_HOLES.
  */
 export function fullMesh(matrix: LatencyMatrix): Mesh {

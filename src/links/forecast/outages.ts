@@ -60,7 +60,7 @@ export function changesOfSilence(model: StabilityModel, silence: Silence, random
 /** The simulation of a silence stops here, because more changes would not alter the conclusion. */
 const MOST_CHANGES = 50;
 /**
- * corosync itself takes this long per hop (docs/facts/corosync.md#symbols-and-formulas). With an RTT of 0, the simulated
+ * corosync itself takes this long per hop (docs/dev/facts/corosync.md#symbols-and-formulas). With an RTT of 0, the simulated
  * time would otherwise stand still.
  */
 const SHORTEST_HOP_MS = 0.3;

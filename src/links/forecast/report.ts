@@ -193,7 +193,7 @@ export function ms(value: number): string {
 
 /**
  * The output lists what the model leaves out, so that nobody assumes it is covered
- * (docs/facts/corosync.md#not-measured).
+ * (docs/dev/facts/corosync.md#not-measured).
  */
 const NOT_MODELLED = [
   "bursts of packet loss that the matrix does not list, and simultaneous outages of several nodes",

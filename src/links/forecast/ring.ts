@@ -10,7 +10,7 @@ const SAME_MS = 1e-6;
 
 /**
  * Returns the indexes of the hosts in the order in which the token visits them, which is by ascending node ID
- * (docs/facts/corosync.md#ring-and-node-ids). Hosts without an ID come last, in the order of the file.
+ * (docs/dev/facts/corosync.md#ring-and-node-ids). Hosts without an ID come last, in the order of the file.
  */
 export function ringOrder(mesh: Pick<Mesh, "hosts">): number[] {
   const id = (index: number) => mesh.hosts[index]?.nodeid ?? Number.POSITIVE_INFINITY;
@@ -20,7 +20,7 @@ export function ringOrder(mesh: Pick<Mesh, "hosts">): number[] {
 /**
  * Returns the duration of one rotation without loss, which is the sum of the one-way delays along the ring. Corosync's
  * processing time is not added, because a measured RTT includes most of it. It was 0.3 to 1 ms per node in the lab,
- * including the lab's relay (docs/facts/corosync.md#symbols-and-formulas).
+ * including the lab's relay (docs/dev/facts/corosync.md#symbols-and-formulas).
  */
 export function rotationMs(mesh: Mesh, order: readonly number[]): number {
   if (order.length < 2) return 0;
@@ -34,7 +34,7 @@ export function ringNames(mesh: Pick<Mesh, "hosts">, order: readonly number[]): 
 /**
  * Finds the order with the shortest rotation. The result is exact for up to 12 hosts, and an improvement on the present
  * order beyond that. It starts with the best-connected host, because the node with the lowest ID names the ring and
- * holds the idle token (docs/facts/corosync.md#ring-and-node-ids).
+ * holds the idle token (docs/dev/facts/corosync.md#ring-and-node-ids).
  */
 export function bestRing(mesh: Mesh): { order: number[]; rotationMs: number; exact: boolean } {
   const cost = (from: number, to: number) => linkOf(mesh, from, to).oneWayMs;
@@ -124,7 +124,7 @@ function matrixOf(hosts: LatencyMatrix["hosts"], rttMs: RttBetween): LatencyMatr
 
 /** This leaves nine free IDs between two neighbours. */
 const GAP = 10;
-/** The highest node ID that knet allows (docs/facts/corosync.md#ring-and-node-ids). */
+/** The highest node ID that knet allows (docs/dev/facts/corosync.md#ring-and-node-ids). */
 const MAX_ID = 65_535;
 /** The ID of the node that creates a cluster. */
 export const FIRST_ID = GAP;
@@ -196,7 +196,7 @@ interface NewId {
 
 /**
  * Finds the fewest nodes that need a different ID for the ring to be shortest. A node cannot change its ID without
- * being removed and joined again (docs/facts/corosync.md#ring-and-node-ids). If there are too few free IDs between the
+ * being removed and joined again (docs/dev/facts/corosync.md#ring-and-node-ids). If there are too few free IDs between the
  * nodes that stay, all nodes get new ones.
  */
 export function newIdsForBestRing(mesh: Mesh): NewId[] {

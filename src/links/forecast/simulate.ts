@@ -36,7 +36,7 @@ export interface Simulation {
 }
 
 /**
- * Simulates a ring under packet loss (docs/facts/corosync.md#simulation): the token, and the two knet links that each
+ * Simulates a ring under packet loss (docs/dev/facts/corosync.md#simulation): the token, and the two knet links that each
  * hop needs. It jumps from one link outage to the next instead of stepping through time, so a day without outages costs
  * nothing.
  */
@@ -68,7 +68,7 @@ export function simulateRing(model: StabilityModel, options: SimulationOptions):
 const NEVER_MS = 1e14;
 
 /**
- * The rotations from agreement on the membership until the ring is operational (docs/facts/corosync.md#forming-a-ring).
+ * The rotations from agreement on the membership until the ring is operational (docs/dev/facts/corosync.md#forming-a-ring).
  */
 const FORMING_ROTATIONS = 6;
 

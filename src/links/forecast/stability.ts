@@ -25,7 +25,7 @@ export interface StabilityModel {
   meanRotationMs: number;
   rotation: LossyRotation;
   /**
-   * With libknet 1.27 or later, data that follows the first pong brings a link up (docs/facts/corosync.md#knet-links).
+   * With libknet 1.27 or later, data that follows the first pong brings a link up (docs/dev/facts/corosync.md#knet-links).
    */
   fastDataUp: boolean;
 }
@@ -79,7 +79,7 @@ export function allLinkDownsPerDay(mesh: Mesh, settings: TotemSettings): number 
 
 /**
  * Returns how many rotations per day lose so many token packets that the token times out although all links are up
- * (docs/facts/corosync.md#token-loss).
+ * (docs/dev/facts/corosync.md#token-loss).
  */
 export function tokenLossesPerDay({
   timers,

@@ -15,7 +15,7 @@ import { rotationMs } from "./ring.ts";
 
 /**
  * The keys of corosync.conf that determine how well a cluster tolerates latency. Times are in ms. The limits are from
- * docs/facts/corosync.md#keys-and-limits.
+ * docs/dev/facts/corosync.md#keys-and-limits.
  */
 export const totemSettings = z
   .object({
@@ -40,7 +40,7 @@ export type TotemSettings = z.output<typeof totemSettings>;
 
 /**
  * Clusters created by pve-cluster before 9.1.0 have a coefficient of 650, later ones 125
- * (docs/facts/proxmox.md#versions).
+ * (docs/dev/facts/proxmox.md#versions).
  */
 export const PROXMOX_DEFAULTS = {
   "pve-8": totemSettings.parse({ token_coefficient: 650 }),
@@ -74,17 +74,17 @@ export function totemTimers(settings: TotemSettings, hosts: number): TotemTimers
   };
 }
 
-/** The longest acceptable outage with HA, whose watchdog fences nodes after 60 s (docs/facts/corosync.md#outages). */
+/** The longest acceptable outage with HA, whose watchdog fences nodes after 60 s (docs/dev/facts/corosync.md#outages). */
 export const OUTAGE_LIMIT_MS = 40_000;
 /** The longest acceptable outage if the operator has confirmed that HA is never used. */
 export const OUTAGE_LIMIT_WITHOUT_HA_MS = 90_000;
-/** Proxmox's watchdog fences a node that could not write for this long (docs/facts/proxmox.md#high-availability). */
+/** Proxmox's watchdog fences a node that could not write for this long (docs/dev/facts/proxmox.md#high-availability). */
 export const WATCHDOG_MS = 60_000;
 
 const SHORTEST_TOKEN_MS = 10_000;
 /**
  * A Tailscale tunnel carries IP packets of 1280 bytes. Where those are dropped, 1200 get through
- * (docs/facts/corosync.md#mtu).
+ * (docs/dev/facts/corosync.md#mtu).
  */
 const TUNNEL_MTU = 1280;
 const CAREFUL_MTU = 1200;
@@ -92,7 +92,7 @@ const CAREFUL_MTU = 1200;
 /**
  * The settings of a new cluster, whose latencies are not known yet. They suit rotations of up to 1.2 s and every
  * tunnel. With three to seven nodes and up to 10 % loss, they caused no membership change
- * (docs/facts/corosync.md#changes-under-loss). For a small measured ring, `tune` would choose 30 retransmits and an MTU
+ * (docs/dev/facts/corosync.md#changes-under-loss). For a small measured ring, `tune` would choose 30 retransmits and an MTU
  * of 1280, but that does not improve the forecast (see `isWorthTuning`).
  */
 export const FOUNDERS_SETTINGS = totemSettings.parse({
@@ -113,7 +113,7 @@ export interface TunedSettings {
 }
 
 /**
- * Calculates the settings of docs/facts/corosync.md#settings-for-long-distances for a ring, such that the outage after
+ * Calculates the settings of docs/dev/facts/corosync.md#settings-for-long-distances for a ring, such that the outage after
  * a crash stays within `limitMs`.
  */
 export function tunedSettings(

@@ -8,7 +8,7 @@ import { OUTAGE_LIMIT_MS, OUTAGE_LIMIT_WITHOUT_HA_MS, type TotemSettings, WATCHD
 
 export type Colour = "green" | "amber" | "red";
 
-/** These thresholds are in membership changes per day (docs/facts/corosync.md#settings-for-long-distances). */
+/** These thresholds are in membership changes per day (docs/dev/facts/corosync.md#settings-for-long-distances). */
 export const GREEN_BELOW = 0.1;
 const RED_FROM = 24;
 /** From this delay on, the web interface feels slow. */
@@ -86,7 +86,7 @@ function figure(value: number): string {
 }
 
 /**
- * Measured counts were within this factor of the model (docs/facts/corosync.md#simulation: within 2.7, and once 3.3).
+ * Measured counts were within this factor of the model (docs/dev/facts/corosync.md#simulation: within 2.7, and once 3.3).
  */
 const MODEL_FACTOR = 3;
 
@@ -155,7 +155,7 @@ export function roughChanges(
   return steady + burstChangesPerDay(mesh, order, model, { seed, steps: steps / 2 });
 }
 
-/** The largest values with which real corosync was measured (docs/facts/corosync.md#changes-under-loss). */
+/** The largest values with which real corosync was measured (docs/dev/facts/corosync.md#changes-under-loss). */
 const MEASURED = { hosts: 7, rttMs: 1000, loss: 0.1 } as const;
 
 /** The ways in which a mesh exceeds the measured range. The forecast is an extrapolation there. */

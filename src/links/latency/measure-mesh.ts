@@ -52,7 +52,7 @@ export function matrixOf(measurement: Measurement): LatencyMatrix {
   return checkedMatrix(matrixFile(measurement), "the measurement");
 }
 
-/** libknet 1.27 and later bring a link up with the first data packet (docs/facts/corosync.md#knet-links). */
+/** libknet 1.27 and later bring a link up with the first data packet (docs/dev/facts/corosync.md#knet-links). */
 function isFast(version: string): boolean {
   const [major = 0, minor = 0] = version.split(/[.-]/).map(Number);
   return major > 1 || (major === 1 && minor >= 27);

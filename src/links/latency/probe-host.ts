@@ -25,7 +25,7 @@ export interface HostProbe {
   readonly libknet: string | undefined;
 }
 
-/** Tailscale's MTU, and the size that gets through where that one does not (docs/facts/corosync.md#mtu). */
+/** Tailscale's MTU, and the size that gets through where that one does not (docs/dev/facts/corosync.md#mtu). */
 const MTU_SIZES = [1280, 1200] as const;
 
 /**
@@ -60,7 +60,7 @@ export async function probeFrom(
 
 /**
  * The first packets take a DERP relay while Tailscale looks for a direct path, so they must not be measured
- * (docs/facts/tailscale.md#paths). This takes up to 12 s if nothing responds.
+ * (docs/dev/facts/tailscale.md#paths). This takes up to 12 s if nothing responds.
  */
 export async function wakePaths(reader: Reader, addresses: readonly string[]): Promise<void> {
   await reader.run([...EACH, "tailscale", "ping", "-c", "3", "--timeout=2s", "{}"], {

@@ -39,7 +39,7 @@ function withoutAbsentNodes(states: readonly CorosyncState[], nodes: readonly Co
   return states.map((one) => ({ ...one, linksDown: one.linksDown.filter((id) => !off.includes(id)) }));
 }
 
-/** Returns the cmap values that these settings must produce (docs/facts/corosync.md#keys-and-limits). */
+/** Returns the cmap values that these settings must produce (docs/dev/facts/corosync.md#keys-and-limits). */
 function expectedRuntime(settings: TotemSettings, hosts: number, link: number): Map<string, number> {
   // token_coefficient counts only the nodes on link 0.
   const timers = totemTimers(settings, link === 0 ? hosts : 0);

@@ -49,7 +49,7 @@ export function previewTune(
 }
 
 /**
- * Calculates the settings of docs/facts/corosync.md#settings-for-long-distances for a mesh. Throws E_TUNE_NO_FIT if no
+ * Calculates the settings of docs/dev/facts/corosync.md#settings-for-long-distances for a mesh. Throws E_TUNE_NO_FIT if no
  * token timeout suits the ring.
  */
 export function fittingSettings(mesh: Mesh, limitMs: number): TunedSettings {

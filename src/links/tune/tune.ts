@@ -170,7 +170,7 @@ async function rollBack(
   const shown = display.step("4 of 4", "restoring the old settings", "usually 5 s, or 40 s without quorum");
   const why = messageOf(cause);
   const isOld = (await corosync.read().catch(() => undefined)) === texts.old;
-  // /etc/pve may have lost a change that corosync has (docs/facts/proxmox.md#corosync-conf).
+  // /etc/pve may have lost a change that corosync has (docs/dev/facts/proxmox.md#corosync-conf).
   const own = isOld ? await Promise.all(all.map((host) => host.text(LOCAL_CONF).catch(() => undefined))) : [];
   const isUnchanged = isOld && !own.includes(texts.new) && !own.includes(texts.back);
   try {

@@ -28,7 +28,7 @@ interface MergedFirewall extends Omit<PlanLines, "comes"> {
 /**
  * Adds the aliases, IP sets and security groups that the cluster lacks. One whose name is taken gets the host's name as
  * a suffix. The cluster keeps its options and the special names that control access to all nodes. The host's
- * "management" set is replaced by a rule for that node alone (docs/facts/proxmox.md#joining-with-guests).
+ * "management" set is replaced by a rule for that node alone (docs/dev/facts/proxmox.md#joining-with-guests).
  */
 export function mergeFirewall(own: string, cluster: string, node: string): MergedFirewall {
   const theirs = partsOf(cluster);
@@ -112,7 +112,7 @@ export function mergeFirewall(own: string, cluster: string, node: string): Merge
   };
 }
 
-/** The ports that the set "management" opens (docs/facts/proxmox.md#firewall). */
+/** The ports that the set "management" opens (docs/dev/facts/proxmox.md#firewall). */
 const MANAGED = "22,3128,5900:5999,8006,60000:60050";
 
 const KINDS: Readonly<Record<string, string>> = { ALIASES: "alias", IPSET: "ipset", GROUP: "group" };
@@ -136,7 +136,7 @@ export function importedHostFirewall(text: string, { names, rules }: MergedFirew
   return withHostRules(withFirewallNames(text, names), rules);
 }
 
-/** Whether the options contain `enable: 1` (docs/facts/proxmox.md#firewall). */
+/** Whether the options contain `enable: 1` (docs/dev/facts/proxmox.md#firewall). */
 export function isFirewallOn(text: string): boolean {
   const options = partsOf(text).find(({ kind }) => kind === "OPTIONS")?.lines ?? [];
   return options.some((line) => unix(/^enable:\s*0*[1-9]\d*$/i).test(bare(line)));
@@ -167,7 +167,7 @@ function sorted(lines: readonly string[]): string {
   return lines.map(bare).sort().join("\n");
 }
 
-/** A group's name may have at most 18 characters (docs/facts/proxmox.md#joining-with-guests). */
+/** A group's name may have at most 18 characters (docs/dev/facts/proxmox.md#joining-with-guests). */
 function groupName(name: string, node: string): string {
   const end = `-${node}`.slice(0, 9);
   return `${name.slice(0, 18 - end.length)}${end}`;

@@ -32,7 +32,7 @@ import { probeServers } from "./storage-servers.ts";
 
 /**
  * The import of a joining host's guests and settings, which a join would otherwise erase
- * (docs/facts/proxmox.md#joining-with-guests).
+ * (docs/dev/facts/proxmox.md#joining-with-guests).
  *
  * Before the join, `importIntoCluster` records the planned changes on the host and then writes them to the cluster. If
  * the join succeeds, `finishImport` adds what has changed meanwhile and deletes the record. If it fails, `revertImport`
@@ -197,7 +197,7 @@ export async function finishImport(host: Host): Promise<string | undefined> {
   });
   const change = { what: "import the latest changes to guests", undo: "nothing" };
   const write = () => host.change(change, (writer) => changePve(writer, [changes], { goesOn: true }));
-  // /etc/pve becomes writable a few seconds after quorum (docs/facts/proxmox.md#cluster-file-system).
+  // /etc/pve becomes writable a few seconds after quorum (docs/dev/facts/proxmox.md#cluster-file-system).
   const failures =
     changes.length === 0 ? [] : await pollUntil(20_000, 2_000, write, (left) => left.length === 0);
   const there = new Set((await Promise.all(configFolders(node).map((folder) => host.list(folder)))).flat());

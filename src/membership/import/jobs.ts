@@ -40,7 +40,7 @@ interface MergedJobs extends Pick<PlanLines, "holds" | "left"> {
  * Imports the host's backup jobs, restricted to that node, because a job for all guests would back up the whole
  * cluster. The cluster's jobs for all guests cover the new node too if it has their storage. Otherwise such a job would
  * fail there every night, even without guests, so it is split into one job per existing node
- * (docs/facts/proxmox.md#backups).
+ * (docs/dev/facts/proxmox.md#backups).
  */
 export function mergeJobs(own: string, cluster: string, joiner: Joiner): MergedJobs {
   const { node, members, storages, pools } = joiner;
@@ -122,7 +122,7 @@ function isForAll(job: Section): boolean {
 /**
  * Converts the lines of vzdump.cron into entries of jobs.cfg, as the web interface does when such a job is edited. Jobs
  * from before Proxmox VE 7.1 are stored there. Lines that cannot be converted are returned in `left`
- * (docs/facts/proxmox.md#backups).
+ * (docs/dev/facts/proxmox.md#backups).
  */
 export function oldJobs(text: string): { readonly jobs: Section[]; readonly left: string[] } {
   const lines = text.split("\n").filter((line) => !unix(/^(?:\s*$|#|PATH\s*=)/).test(line));

@@ -29,7 +29,7 @@ const FACTORS = "priv/tfa.cfg";
 const KEYS = 8;
 
 /**
- * Compares each login of the host with what it will be in the cluster (docs/facts/proxmox.md#second-factors). Second
+ * Compares each login of the host with what it will be in the cluster (docs/dev/facts/proxmox.md#second-factors). Second
  * factors are imported only for users who have none there, because any one factor is enough to log in.
  */
 export function mergeLogins(

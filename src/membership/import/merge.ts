@@ -60,7 +60,7 @@ interface Joining {
 /**
  * Merges a host's configuration into a cluster's. What only the host has is added for that host alone. If both use a
  * name, the cluster's object keeps it. Cluster-wide settings stay as they are, and differences are reported
- * (docs/facts/proxmox.md#joining-with-guests).
+ * (docs/dev/facts/proxmox.md#joining-with-guests).
  */
 export function mergePve(
   host: PveFiles,
@@ -259,7 +259,7 @@ function userFiles(text: (path: string) => string): UserFiles {
 
 /**
  * Guests are written first, which reserves their VMIDs, then secrets, then storages, then the rest
- * (docs/facts/proxmox.md#joining-with-guests).
+ * (docs/dev/facts/proxmox.md#joining-with-guests).
  */
 function inOrder(after: ReadonlyMap<string, string>, cluster: PveFiles): PveChange[][] {
   const rank = (path: string) => {

@@ -60,7 +60,7 @@ sub rename_disk {
   my ($old, $number, $new) = @_;
   if (!exists_now($new)) {
     set_immutable($old, '-');
-    # Proxmox does not repeat a rename if the dataset is busy for a moment (docs/facts/zfs.md#busy-datasets).
+    # Proxmox does not repeat a rename if the dataset is busy for a moment (docs/dev/facts/zfs.md#busy-datasets).
     for (my $left = 10; !eval { PVE::Storage::rename_volume($storages, $old, $number, name_of($new)); 1 }; $left--) {
       die $@ if !$left || $@ !~ /dataset is busy/;
       sleep 1;

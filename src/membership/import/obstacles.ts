@@ -103,7 +103,7 @@ export async function activeTasks(reader: Reader, node: string): Promise<string[
 
 /**
  * QEMU knows the volumes of a snapshot chain by a hash of the volume ID that the VM was started with. Once the storage
- * has another ID, Proxmox asks for names that QEMU does not have (docs/facts/proxmox.md#storage-names).
+ * has another ID, Proxmox asks for names that QEMU does not have (docs/dev/facts/proxmox.md#storage-names).
  */
 async function chainError(
   reader: Reader,

@@ -104,7 +104,7 @@ function pathReferences({ guests, storages }: GuestFacts, { id, tail }: Volume):
 
 /**
  * Says how to make volumes unused disks of a guest. A rescan is not advised, because it would also attach the disks of
- * the cluster's guest with that VMID on a storage that both use (docs/facts/proxmox.md#another-number).
+ * the cluster's guest with that VMID on a storage that both use (docs/dev/facts/proxmox.md#another-number).
  */
 export function attachAdvice(guest: LocalGuest, volids: readonly string[]): string {
   const slots = [...guest.settings.keys()].map((key) => Number(/^unused(\d+)$/.exec(key)?.[1] ?? -1));

@@ -37,7 +37,7 @@ const NOUNS = { qm: "VM", pct: "container" } as const;
 
 /**
  * Gives stopped guests of a standalone host new VMIDs and renames their disks, because a disk with its old name would
- * be deleted with the next guest of that VMID (docs/facts/proxmox.md#another-number).
+ * be deleted with the next guest of that VMID (docs/dev/facts/proxmox.md#another-number).
  */
 export function renumberGuests(node: string, renumberings: readonly Renumbering[]): Step {
   const list = renumberings

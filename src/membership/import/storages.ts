@@ -38,7 +38,7 @@ interface MergedStorages extends Omit<PlanLines, "comes"> {
 }
 
 /**
- * Merges storage.cfg (docs/facts/proxmox.md#joining-with-guests). A storage that both sides have stays one storage. A
+ * Merges storage.cfg (docs/dev/facts/proxmox.md#joining-with-guests). A storage that both sides have stays one storage. A
  * different storage with the same ID gets the host's name as a suffix, and keeps its path because running guests use
  * it. A cluster storage that the host lacks is restricted to the existing nodes. "local" is always each node's
  * /var/lib/vz.

@@ -25,7 +25,7 @@ interface MergedUsers extends UserFiles, Omit<PlanLines, "comes"> {
 /**
  * Imports the host's users, groups, roles, pools, tokens and permissions. Nobody gains access to anything that the
  * cluster already had: the same name may belong to two people, and a permission is imported only if it covers nothing
- * but the host's own guests, pools and storages (docs/facts/proxmox.md#joining-with-guests).
+ * but the host's own guests, pools and storages (docs/dev/facts/proxmox.md#joining-with-guests).
  */
 export function mergeUsers(own: UserFiles, cluster: UserFiles, joiner: Joiner): MergedUsers {
   const ownStorages = new Set(joiner.storages.values());

@@ -4,7 +4,7 @@ import { storageOf } from "../../pve/guests/storage.ts";
 
 /**
  * The snapshots of a VM that are separate volumes on one of these storages. That applies to qcow2 disks on a storage
- * with `snapshot-as-volume-chain` (docs/facts/proxmox.md#storage-names).
+ * with `snapshot-as-volume-chain` (docs/dev/facts/proxmox.md#storage-names).
  */
 export function chainSnapshots(config: GuestConfig, storages: readonly Section[]): string[] {
   const chaining = storages.filter((storage) => isOn(storage, "snapshot-as-volume-chain"));

@@ -1,6 +1,6 @@
 /**
  * A cluster on the tailnet needs longer timeouts than on its LAN, even while all nodes are at one site: with Proxmox's,
- * a short pause or a restart of tailscaled breaks the ring (docs/facts/corosync.md#changing-links).
+ * a short pause or a restart of tailscaled breaks the ring (docs/dev/facts/corosync.md#changing-links).
  *
  * The timeouts change after the links, so that a failed edit on the way to the tailnet is noticed within seconds. Like
  * the edits of the links, this one keeps config_version, so a node that loses it in a power failure can still join.

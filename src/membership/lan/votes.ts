@@ -9,7 +9,7 @@ import type { LanNode } from "./nodes.ts";
 
 /**
  * Plans what becomes of the QDevice and of HA during a move. The QDevice stays in place: it knows the nodes by their IDs
- * and uses a connection of its own (docs/facts/corosync.md#changing-links). Without it, two nodes would have no vote to
+ * and uses a connection of its own (docs/dev/facts/corosync.md#changing-links). Without it, two nodes would have no vote to
  * spare just while their links change, and HA cannot be disarmed on every release.
  */
 export async function planVotes(

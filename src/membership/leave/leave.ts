@@ -47,7 +47,7 @@ export interface LeaveResult extends Leftovers {
 
 /**
  * Makes this node standalone with its own guests and settings, and removes it from the other nodes' configuration
- * (docs/facts/proxmox.md#leaving-a-cluster).
+ * (docs/dev/facts/proxmox.md#leaving-a-cluster).
  *
  * The first step records the cluster as it was, because this host cannot read that any more once it is standalone. HA and
  * replication end while both sides can still talk. Then this host's database is replaced, and a remaining node, the

@@ -16,7 +16,7 @@ export const OWN_DATABASE = `${DATABASE}.own`;
  * Creates OWN_DATABASE from the present database while pmxcfs is stopped, leaving out everything that belongs to the
  * cluster or to other nodes. /etc/pve is thus never empty while guests and the firewall depend on it, and a single
  * rename makes the whole change. Returns false if the present database is already standalone. Throws E_LEAVE. The
- * format is in docs/facts/proxmox.md#cluster-file-system.
+ * format is in docs/dev/facts/proxmox.md#cluster-file-system.
  */
 export async function makeOwnDatabase(
   writer: Writer,

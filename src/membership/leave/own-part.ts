@@ -50,7 +50,7 @@ export const READ_FILES = [
 /**
  * Keeps the host's own guests, and the shared storages, users and tokens that it may need. It drops the other nodes'
  * guests and keys, and everything that would tie the host to them: HA that still knew their guests has started one of
- * them on such a host (docs/facts/proxmox.md#leaving-a-cluster). `rootKeys` are the other nodes' root keys.
+ * them on such a host (docs/dev/facts/proxmox.md#leaving-a-cluster). `rootKeys` are the other nodes' root keys.
  */
 export function ownPart(
   files: readonly PveFile[],
@@ -114,7 +114,7 @@ export function keysOf(node: string): string[] {
 /** Proxmox's files that only a cluster needs. */
 const CLUSTER_ONLY = [
   /^corosync\.conf/,
-  // pmxcfs gives the host a new ID when it starts without one (docs/facts/proxmox.md#cluster-file-system).
+  // pmxcfs gives the host a new ID when it starts without one (docs/dev/facts/proxmox.md#cluster-file-system).
   /^cluster-id$/,
   /^ha\//,
   /^replication\.cfg$/,

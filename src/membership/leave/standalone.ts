@@ -20,7 +20,7 @@ import { keysOf } from "./own-part.ts";
 
 /**
  * Makes this host standalone with its own part of /etc/pve, while its guests keep running. It can be repeated after
- * any interruption. On failure it rolls the host back and throws E_LEAVE (docs/facts/proxmox.md#leaving-a-cluster).
+ * any interruption. On failure it rolls the host back and throws E_LEAVE (docs/dev/facts/proxmox.md#leaving-a-cluster).
  */
 export async function leaveHere(
   host: Host,
@@ -69,7 +69,7 @@ export async function makeKeys(host: Host, node: string): Promise<void> {
   await host.change({ what: `make certificates for ${node}`, undo: "nothing" }, async (writer) => {
     await untilProxmoxAnswers(writer);
     // A pveproxy that has waited for quorum since boot creates these files right now, and Proxmox would accept a
-    // partly written key (docs/facts/proxmox.md#leaving-a-cluster).
+    // partly written key (docs/dev/facts/proxmox.md#leaving-a-cluster).
     await writer.run(["pidwait", "--full", "/pvecm updatecerts"], { timeoutMs: PROXMOX_MS });
     const keys = keysOf(node).map((path) => `/etc/pve/${path}`);
     await removePveFiles(writer, keys, failure);
@@ -87,7 +87,7 @@ export async function makeKeys(host: Host, node: string): Promise<void> {
 
 export const HA_UNITS = ["pve-ha-lrm", "pve-ha-crm"];
 
-/** Never kills them, because the watchdog would then fence the host (docs/facts/proxmox.md#never-do-this). */
+/** Never kills them, because the watchdog would then fence the host (docs/dev/facts/proxmox.md#never-do-this). */
 export async function stopHa(writer: Writer): Promise<void> {
   for (const unit of HA_UNITS) {
     await writer.run(["systemctl", "stop", "--no-block", unit], { timeoutMs: 20_000 });

@@ -8,7 +8,7 @@ import { isQuorate, readQuorum } from "../../pve/corosync/runtime.ts";
 import { untilWritable } from "../../pve/files/probes.ts";
 import { expectVotes } from "../../pve/pvecm.ts";
 
-/** After a membership change, corosync waits up to 30 s for the QDevice's vote (docs/facts/corosync.md#votes). */
+/** After a membership change, corosync waits up to 30 s for the QDevice's vote (docs/dev/facts/corosync.md#votes). */
 const VOTE_MS = 35_000;
 
 /**

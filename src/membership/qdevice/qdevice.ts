@@ -69,7 +69,7 @@ export interface QdeviceResult {
 
 /**
  * Gives an even number of nodes one more vote, from a host outside the cluster. A second run starts from the
- * beginning, unless every node already gets the vote (docs/facts/proxmox.md#third-vote).
+ * beginning, unless every node already gets the vote (docs/dev/facts/proxmox.md#third-vote).
  */
 export async function addQdevice(
   cluster: Cluster,
@@ -316,7 +316,7 @@ async function hasLeftovers({ here }: Cluster, nodes: readonly Host[]): Promise<
   return (await Promise.all(nodes.map((node) => isThere(node, QDEVICE_DIR)))).includes(true);
 }
 
-/** Describes which side keeps quorum in a network partition (measured: docs/facts/proxmox.md#third-vote). */
+/** Describes which side keeps quorum in a network partition (measured: docs/dev/facts/proxmox.md#third-vote). */
 function sidesOf({ members }: ClusterStatus, qdevice: string): string[] {
   const [first, second] = members;
   const isPair = members.length === 2;

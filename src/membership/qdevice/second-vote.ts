@@ -1,7 +1,7 @@
 /**
  * Gives a node a second vote, or takes it away. Each node counts the votes of its own corosync.conf, so two nodes that
  * each have a file with their own second vote would both have quorum. A vote is therefore never moved in one change, and
- * is given only after every node has loaded and stored a file without one (docs/facts/corosync.md#second-vote).
+ * is given only after every node has loaded and stored a file without one (docs/dev/facts/corosync.md#second-vote).
  */
 
 import { UserError } from "../../errors.ts";

@@ -1,7 +1,7 @@
 /**
  * Keeps the QDevice in step with the number of nodes. When it has to go, it is set aside rather than removed: its
  * section of corosync.conf moves into a record in /etc/pve, and its certificates stay on the nodes. Putting it back
- * therefore needs no login on the QDevice host (docs/facts/proxmox.md#third-vote).
+ * therefore needs no login on the QDevice host (docs/dev/facts/proxmox.md#third-vote).
  *
  * Both directions need all nodes online, and those have a majority with and without the QDevice. The record is written
  * first and deleted last, so `tailmox up` on any node finishes an interrupted change, and `tailmox doctor` reports it.

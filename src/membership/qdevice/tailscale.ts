@@ -66,7 +66,7 @@ async function readRelease(host: Reader) {
   });
 }
 
-/** Source: docs/facts/tailscale.md#packet-filter. */
+/** Source: docs/dev/facts/tailscale.md#packet-filter. */
 async function assertStaysReachable(host: Reader, loginServer: string | undefined): Promise<void> {
   const affected = inProvidersNat({ ...(await readNetwork(host)), ownTailnet: [] });
   if (affected.length === 0) return;

@@ -25,7 +25,7 @@ interface SortedChanges {
   readonly undeleted: readonly SideChange[];
 }
 
-/** Whether the first side's files would win if the sides reconnected now (docs/facts/proxmox.md#after-a-split). */
+/** Whether the first side's files would win if the sides reconnected now (docs/dev/facts/proxmox.md#after-a-split). */
 export function wins(one: SideFiles, other: SideFiles): boolean {
   return one.version > other.version || (one.version === other.version && one.mtime > other.mtime);
 }

@@ -6,7 +6,7 @@
  * - Several partitions that have changed /etc/pve separately, which is a split brain. The user chooses the side to keep,
  *   and split-brain.ts makes the others adopt its files.
  *
- * Source: docs/facts/proxmox.md#after-a-split.
+ * Source: docs/dev/facts/proxmox.md#after-a-split.
  */
 
 import { UserError } from "../../errors.ts";

@@ -10,7 +10,7 @@
  * 6. Start corosync there, and delete YIELDS_TO. HA follows once the sides have reconnected.
  *
  * Each step can be repeated. A second run reads the choice and the backup directory from YIELDS_TO, and starts again at
- * step 1. Source: docs/facts/proxmox.md#after-a-split.
+ * step 1. Source: docs/dev/facts/proxmox.md#after-a-split.
  */
 
 import { UserError } from "../../errors.ts";

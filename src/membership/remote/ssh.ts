@@ -182,7 +182,7 @@ function closeAll(directory: string): void {
   rmSync(directory, { recursive: true, force: true });
 }
 
-/** A check restarts the timer of ControlPersist (docs/facts/hosts.md#shared-ssh-connections). */
+/** A check restarts the timer of ControlPersist (docs/dev/facts/hosts.md#shared-ssh-connections). */
 function tellAll(directory: string, request: "check" | "exit"): void {
   for (const socket of existsSync(directory) ? readdirSync(directory) : []) {
     const argv = ["ssh", "-O", request, "-o", `ControlPath=${join(directory, socket)}`, "host"];

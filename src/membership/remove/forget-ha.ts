@@ -13,7 +13,7 @@ import { HA_FILES } from "./references.ts";
 /**
  * Takes a node and its guests out of HA while HA has a master. Without one, HA does not read its files and remembers
  * their old content, and the next master then fails on the removed guests, which stops HA for all others
- * (docs/facts/proxmox.md#high-availability). `failedNode` does not count as a master.
+ * (docs/dev/facts/proxmox.md#high-availability). `failedNode` does not count as a master.
  */
 export function forgetHa(parting: Parting, entries: readonly string[], failedNode?: string): Step {
   const { do: edit, ...step } = forgetEntries("HA", HA_FILES, parting, entries);

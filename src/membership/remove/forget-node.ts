@@ -78,7 +78,7 @@ export interface RemainingNode {
 
 /**
  * Flushes the new node list to each node's disk, because one that lost power now would start with the old list
- * (docs/facts/proxmox.md#after-a-split).
+ * (docs/dev/facts/proxmox.md#after-a-split).
  */
 export async function syncNodes(remaining: readonly RemainingNode[]): Promise<void> {
   await Promise.allSettled(remaining.map(({ host }) => syncNode(host)));

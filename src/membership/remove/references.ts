@@ -21,7 +21,7 @@ export interface ConfigFile {
 }
 
 /**
- * `pvecm delnode` leaves the entries of these files behind (docs/facts/proxmox.md#removing-a-node). They are edited in
+ * `pvecm delnode` leaves the entries of these files behind (docs/dev/facts/proxmox.md#removing-a-node). They are edited in
  * this order.
  */
 export const HA_FILES: readonly ConfigFile[] = [

@@ -65,7 +65,7 @@ export interface RemoveResult {
 
 /**
  * Removes a node that is powered off, together with everything that refers to it, and gives each of its guests to a node
- * that has the disks. A second run resumes an interrupted one (docs/facts/proxmox.md#removing-a-node).
+ * that has the disks. A second run resumes an interrupted one (docs/dev/facts/proxmox.md#removing-a-node).
  */
 export async function removeFromCluster(
   cluster: Cluster,

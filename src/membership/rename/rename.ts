@@ -1,5 +1,5 @@
 /**
- * Renames a standalone host while its guests run (docs/facts/proxmox.md#renaming-a-host). Until /etc/hostname is written,
+ * Renames a standalone host while its guests run (docs/dev/facts/proxmox.md#renaming-a-host). Until /etc/hostname is written,
  * things are only added, so the host boots under its old name. From then on it boots under the new one, and a unit moves
  * the guests before Proxmox starts them. Every part can be repeated, which also finishes a rename that the owner began.
  */

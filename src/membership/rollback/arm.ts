@@ -115,7 +115,7 @@ const armFailed: Failure = (command, likely) =>
 
 /**
  * /etc/pve is empty for a few seconds while a join replaces it. Proxmox's firewall would remove its rules then, and its
- * scheduler would see no jobs (docs/facts/proxmox.md#joining-with-guests).
+ * scheduler would see no jobs (docs/dev/facts/proxmox.md#joining-with-guests).
  */
 const FROZEN = ["pve-firewall.service", "proxmox-firewall.service", "pvescheduler.service"] as const;
 

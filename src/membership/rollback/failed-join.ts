@@ -41,7 +41,7 @@ interface Outcome {
 /**
  * Rolls back a failed join in the only safe order: pvecm and corosync are verifiably stopped on this host, then the
  * cluster removes the host, and then the host gets its own /etc/pve back. Failures are returned, not thrown. Sources:
- * docs/facts/proxmox.md#a-failed-join, docs/facts/proxmox.md#leaving-a-cluster. `unit` is the one in which pvecm ran.
+ * docs/dev/facts/proxmox.md#a-failed-join, docs/dev/facts/proxmox.md#leaving-a-cluster. `unit` is the one in which pvecm ran.
  */
 export async function undoJoin(host: Host, spec: UndoSpec, unit: string): Promise<Outcome> {
   const state = await readJoinState(host, spec);

@@ -31,7 +31,7 @@ interface Restored {
 /**
  * Restores this host to its state before the join. pvecm must have ended. If corosync does not stop, this throws
  * E_GUARD before it restores anything. It can be repeated after any interruption. The steps were measured:
- * docs/facts/proxmox.md#a-failed-join.
+ * docs/dev/facts/proxmox.md#a-failed-join.
  */
 export async function restoreHost(writer: Writer, armed: Armed): Promise<Restored> {
   // This comes first, so that a full disk leaves the host as it is.

@@ -98,7 +98,7 @@ const COMMIT_JOIN: readonly Argv[] = [
 
 /**
  * Returns the commands that systemd runs after pvecm, each only if the previous one succeeded. They commit a successful
- * join even if tailmox has been killed. Only pvecm's last line shows success (docs/facts/proxmox.md#join).
+ * join even if tailmox has been killed. Only pvecm's last line shows success (docs/dev/facts/proxmox.md#join).
  */
 export function commitIfJoined(outputOfPvecm: string): readonly Argv[] {
   return [["grep", "--quiet", "^successfully added node ", outputOfPvecm], ...COMMIT_JOIN];
@@ -130,7 +130,7 @@ export async function finishJoin(writer: Writer, armed: Armed): Promise<number> 
   let added = 0;
   let lastError = "";
   // This is retried, because a file that another node has just replaced is stale for a second, and /etc/pve stays
-  // read-only for about 5 s after quorum returns (docs/facts/proxmox.md#delays-and-stale-names).
+  // read-only for about 5 s after quorum returns (docs/dev/facts/proxmox.md#delays-and-stale-names).
   const withMissing = (text: string | undefined) => {
     const now = text ?? "";
     const missing = missingKeys(before, now);

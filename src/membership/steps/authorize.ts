@@ -121,7 +121,7 @@ export async function prepareKeyRevocation(
 /**
  * A join that was rolled back late leaves this host's root key in the cluster permanently. This run may depend on that
  * key, so it is replaced with a grant that lasts for the next join. If the cluster has no certificate for this host,
- * the join did not get that far (docs/facts/proxmox.md#join), and an administrator added the line.
+ * the join did not get that far (docs/dev/facts/proxmox.md#join), and an administrator added the line.
  */
 export async function limitRootKey(
   host: Reader,
@@ -143,7 +143,7 @@ export async function limitRootKey(
 }
 
 /**
- * Reads the public key with which pvecm logs in. pve-cluster creates it on every host (docs/facts/proxmox.md#create).
+ * Reads the public key with which pvecm logs in. pve-cluster creates it on every host (docs/dev/facts/proxmox.md#create).
  */
 export async function readRootKey(reader: Pick<Reader, "text">): Promise<string | undefined> {
   return /^ssh-rsa [A-Za-z0-9+/]+=*/.exec((await reader.text("/root/.ssh/id_rsa.pub")) ?? "")?.[0];

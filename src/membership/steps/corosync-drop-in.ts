@@ -12,7 +12,7 @@ const AWAIT_PATH = "/etc/systemd/system/corosync.service.d/tailmox-await-peer";
 /**
  * Installs a drop-in that stops corosync before tailscaled, so that it can leave the cluster cleanly through the
  * tunnel, and that starts corosync with the newest corosync.conf at boot. It does not wait for the tailnet address,
- * because corosync binds without it (measured: docs/facts/tailscale.md#restarts).
+ * because corosync binds without it (measured: docs/dev/facts/tailscale.md#restarts).
  */
 export function corosyncOrder(): Step {
   return {
@@ -68,7 +68,7 @@ TimeoutStartSec=180
 
 /**
  * A node that was off while corosync.conf changed cannot rejoin, and one that boots faster than its router can freeze
- * /etc/pve on all nodes (docs/facts/proxmox.md#after-a-split). This script therefore asks the other nodes for their
+ * /etc/pve on all nodes (docs/dev/facts/proxmox.md#after-a-split). This script therefore asks the other nodes for their
  * file until one responds, for at most a minute. It does so only at boot, so that an administrator who restarts
  * corosync does not have to wait.
  *

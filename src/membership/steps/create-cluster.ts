@@ -35,7 +35,7 @@ interface CreateSpec {
 /**
  * Creates a single-node cluster with link 0 on the tailnet address. The cluster lock is held until the timeouts are
  * set, because a host that joined in between would start with an outdated corosync.conf, and its corosync would exit.
- * Sources: docs/facts/proxmox.md#create, docs/facts/proxmox.md#a-failed-join.
+ * Sources: docs/dev/facts/proxmox.md#create, docs/dev/facts/proxmox.md#a-failed-join.
  */
 export function createCluster(spec: CreateSpec): Step {
   const { node, clusterName, address } = spec;
@@ -227,7 +227,7 @@ async function publishTimeouts(host: Host): Promise<void> {
   });
 }
 
-/** Proxmox may write `token_coefficient`, but never `token` (docs/facts/proxmox.md#create). */
+/** Proxmox may write `token_coefficient`, but never `token` (docs/dev/facts/proxmox.md#create). */
 async function hasDefaultTimeouts(reader: Pick<Reader, "text">): Promise<boolean> {
   const text = await reader.text(MASTER_CONF);
   return text !== undefined && !unix(/^\s*token:/m).test(text);

@@ -29,7 +29,7 @@ interface DissolveSpec {
 
 /**
  * Dissolves this host's single-node cluster, and keeps the rest of /etc/pve. It holds the cluster lock so that no host
- * joins meanwhile, and refuses if one already has. Source: docs/facts/proxmox.md#leaving-a-cluster.
+ * joins meanwhile, and refuses if one already has. Source: docs/dev/facts/proxmox.md#leaving-a-cluster.
  */
 export function dissolveCluster({ node, address, cluster, waitMs }: DissolveSpec): Step {
   return {
@@ -98,7 +98,7 @@ async function assertAlone(host: Host, { name }: ClusterStatus): Promise<void> {
 }
 
 /**
- * Makes the last node of a cluster standalone, in the exact order of docs/facts/proxmox.md#leaving-a-cluster. If a step
+ * Makes the last node of a cluster standalone, in the exact order of docs/dev/facts/proxmox.md#leaving-a-cluster. If a step
  * fails, the backup is restored and E_DISSOLVE is thrown. It can be repeated after any interruption.
  */
 async function becomeStandalone(

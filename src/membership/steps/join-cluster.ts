@@ -52,7 +52,7 @@ export interface JoinSpec extends Omit<UndoSpec, "revokeKey"> {
 /** The systemd unit in which pvecm runs. Each run of tailmox has its own. */
 export const JOIN_UNIT = `tailmox-join-${process.pid}`;
 
-/** Runs `pvecm add` with a deadline, and rolls back if it fails. Source: docs/facts/proxmox.md#join. */
+/** Runs `pvecm add` with a deadline, and rolls back if it fails. Source: docs/dev/facts/proxmox.md#join. */
 export function joinCluster(spec: JoinSpec): Step {
   const { cluster, through, ringPosition, importedGuests } = spec;
   const nodeId = ringPosition ? ` (node ID ${ringPosition.nodeid})` : "";
@@ -108,7 +108,7 @@ async function join(host: Host, spec: JoinSpec, onProgress: (message: string) =>
       },
     );
     const output = readJoinOutput(result.stdout, result.stderr);
-    // pvecm exits with 0 even if it fails, so only its last line counts (docs/facts/proxmox.md#join). A quorate node
+    // pvecm exits with 0 even if it fails, so only its last line counts (docs/dev/facts/proxmox.md#join). A quorate node
     // that lacks only its certificate is completed instead of being rolled back.
     if (!output.added && !(await isQuorateNode(host))) {
       throw await rollBack(host, { ...spec, revokeKey }, result, output, onProgress);
@@ -125,7 +125,7 @@ async function join(host: Host, spec: JoinSpec, onProgress: (message: string) =>
 
 /**
  * Returns the key with which pvecm logs in. Proxmox creates it at boot; if it is missing, this creates it in the same
- * way (docs/facts/proxmox.md#create).
+ * way (docs/dev/facts/proxmox.md#create).
  */
 async function ensureRootKey(writer: Writer): Promise<string> {
   const before = await readRootKey(writer);
@@ -167,7 +167,7 @@ async function runPvecmAdd(
 
 /**
  * Returns the planned node ID, unless another host has taken it since. Proxmox accepts a duplicate ID, which can bring
- * the whole cluster down (docs/facts/proxmox.md#never-do-this). `members` must have been read under the lock.
+ * the whole cluster down (docs/dev/facts/proxmox.md#never-do-this). `members` must have been read under the lock.
  */
 function freeNodeId(planned: number, members: readonly ClusterNode[]): number | undefined {
   return members.some(({ id }) => id === planned) ? idAtTheEnd(members) : planned;
@@ -268,7 +268,7 @@ export function armGuardStep(spec: GuardSpec, lock: JoinLock): Step {
 
 /**
  * Removes the entry that an earlier join of this host left in the cluster's node list. Sources:
- * docs/facts/proxmox.md#a-failed-join, docs/facts/proxmox.md#removing-a-node.
+ * docs/dev/facts/proxmox.md#a-failed-join, docs/dev/facts/proxmox.md#removing-a-node.
  */
 export function removeOwnEntry(spec: UndoSpec & { readonly cluster: ClusterStatus }): Step {
   const { node, cluster, through, readCluster, removeFromCluster, revokeKey } = spec;

@@ -41,7 +41,7 @@ export function hasLink(links: readonly Link[], { number, addresses }: Link): bo
 /**
  * Returns the edits that leave exactly the wanted links, from any state of a move. Each adds or removes one link, so
  * that it shares a link with the previous text, and config_version stays the same
- * (docs/facts/corosync.md#changing-links). Throws E_COROSYNC_CONF if the file cannot be edited.
+ * (docs/dev/facts/corosync.md#changing-links). Throws E_COROSYNC_CONF if the file cannot be edited.
  */
 export function linkEdits(text: string, wanted: readonly Link[]): LinkEdit[] {
   const edit = nextEdit(text, wanted);

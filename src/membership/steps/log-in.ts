@@ -83,7 +83,7 @@ function recordLogin(host: Host, { loginServer, tag }: LoginSpec): Promise<void>
 
 /**
  * The user who opens the link must own the tag. With a link, both Tailscale and Headscale accept the request for a tag
- * (docs/facts/tailscale.md#headscale).
+ * (docs/dev/facts/tailscale.md#headscale).
  */
 async function loginByLink(
   host: Host,
@@ -102,7 +102,7 @@ async function loginByLink(
 
 /**
  * Some control servers need the tag to be requested, and others reject that request if the key has the tag
- * (docs/facts/tailscale.md#headscale). Tailscale's accepts both, so the tag is requested at once there. Any other
+ * (docs/dev/facts/tailscale.md#headscale). Tailscale's accepts both, so the tag is requested at once there. Any other
  * server gets the key alone first, and the tag is requested only if the key had none.
  */
 async function loginByKey(
@@ -245,7 +245,7 @@ interface LoginTimeouts {
 /**
  * Runs `tailscale up`, which would otherwise wait forever, with timeouts: 60 s for the control server, and `personMs`
  * for a person, who is shown the URL to open. Existing settings are repeated, as the command requires
- * (docs/facts/tailscale.md#all-settings-or-none). A refusal is tried a second time. Ctrl-C throws E_INTERRUPTED.
+ * (docs/dev/facts/tailscale.md#all-settings-or-none). A refusal is tried a second time. Ctrl-C throws E_INTERRUPTED.
  */
 export async function tailscaleUp(
   writer: Writer,

@@ -9,7 +9,7 @@ import { isQuorate, readRunningLinks, reloadAll } from "../../pve/corosync/runti
 import { syncNode } from "../../pve/publish-address.ts";
 import { hasLink, type Link, linkEdits, linksIn } from "./link-edits.ts";
 
-/** It took up to 32 s until a new link carried full-size packets (docs/facts/corosync.md#changing-links). */
+/** It took up to 32 s until a new link carried full-size packets (docs/dev/facts/corosync.md#changing-links). */
 export const LINK_MS = 90_000;
 
 /** All nodes, reached over a path that does not depend on the link that is being changed. */
@@ -199,7 +199,7 @@ export function linkFaults(name: string, cmap: Cmap, text: string, needed?: read
     );
 }
 
-/** knet reports this MTU until it has discovered that of the path (docs/facts/corosync.md#mtu). */
+/** knet reports this MTU until it has discovered that of the path (docs/dev/facts/corosync.md#mtu). */
 const FIRST_MTU = 469;
 
 function stopped(what: string, likely: string): UserError {

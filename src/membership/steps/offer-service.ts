@@ -25,7 +25,7 @@ export function offerService(name: ServiceName): Step {
       const change = { what: `offer ${service}`, undo: `tailscale serve clear ${service}` };
       const result = await host.change(change, (writer) => writer.run(argv, { timeoutMs: LONGEST_MS }));
       // The command's message about approval is based on outdated information, and it may exit with 0 without doing
-      // anything (docs/facts/tailscale.md#serve).
+      // anything (docs/dev/facts/tailscale.md#serve).
       if (await isOffered(host, name)) return "advertised";
       const message = result.timedOut
         ? `tailscale serve did not finish within ${LONGEST_MS / 1000} s`
@@ -55,7 +55,7 @@ export async function askOwnServices(reader: Reader, hostDnsName: string): Promi
   return servicesWithWebPage(await readServeStatus(reader), hostDnsName);
 }
 
-/** A host serves a Service only if it has the handler and also advertises it (docs/facts/tailscale.md#services). */
+/** A host serves a Service only if it has the handler and also advertises it (docs/dev/facts/tailscale.md#services). */
 async function isOffered(host: Host, name: ServiceName): Promise<boolean> {
   const [port, facts] = await Promise.all([askServicePort(host, name), readTailnet(host)]);
   const advertises = facts.kind === "answers" && facts.prefs.advertisedServices.includes(name.service);

@@ -12,7 +12,7 @@ import {
 } from "../../tailnet/cli/login.ts";
 import { readTailnet } from "../../tailnet/cli/tailnet.ts";
 
-/** Installs Tailscale from its own apt repository. Source: docs/facts/tailscale.md#installation. */
+/** Installs Tailscale from its own apt repository. Source: docs/dev/facts/tailscale.md#installation. */
 export function installTailscale(codename: string, distribution: Distribution = "debian"): Step {
   return {
     name: "install Tailscale",
@@ -146,7 +146,7 @@ export function resumeTailscale(): Step {
     check: isRunning,
     do: async (host) => {
       await host.change({ what: "tailscale up", undo: "tailscale down" }, async (writer) => {
-        // With any flag, the command would demand all settings (docs/facts/tailscale.md#all-settings-or-none).
+        // With any flag, the command would demand all settings (docs/dev/facts/tailscale.md#all-settings-or-none).
         const result = await writer.run(["tailscale", "up"], { timeoutMs: 30_000 });
         if (result.exitCode === 0) return;
         throw new UserError("E_TAILSCALE_DOWN", "Tailscale did not reconnect", {

@@ -35,7 +35,7 @@ interface AddressChangeSpec {
  * Plans the step that updates this node's changed tailnet address in the cluster. corosync refuses to change the
  * address of a listed node, so the node is removed from the list and added again. No other node is restarted. Throws
  * E_CLUSTER_NOT_WHOLE if a node would miss the change, or if the others lack quorum. Source:
- * docs/facts/proxmox.md#corosync-conf.
+ * docs/dev/facts/proxmox.md#corosync-conf.
  */
 export async function planAddressChange({ node, refusal, reach }: AddressChangeSpec) {
   const { cluster: own, listed, now } = refusal;

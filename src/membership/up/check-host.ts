@@ -98,7 +98,7 @@ async function inspectHost(
 const CLOCK_DRIFTS = "!! This host's clock is not synchronized. If it drifts, logins and certificates fail.";
 
 /**
- * A join stores two copies of /etc/pve of up to 128 MiB each (docs/facts/proxmox.md#cluster-file-system), and
+ * A join stores two copies of /etc/pve of up to 128 MiB each (docs/dev/facts/proxmox.md#cluster-file-system), and
  * Tailscale's package needs space too.
  */
 const LEAST_FREE_BYTES = 300e6;
@@ -165,7 +165,7 @@ function natRisks({ providersNat }: HostFacts) {
   return providersNat.length > 0 ? [{ ...CGNAT, seen: providersNat.join("; ") }] : [];
 }
 
-/** Source: docs/facts/tailscale.md#packet-filter. */
+/** Source: docs/dev/facts/tailscale.md#packet-filter. */
 const CGNAT = {
   name: "cgnat",
   likely: "tailscaled's firewall drops packets from 100.64.0.0/10 that do not arrive through the tunnel",

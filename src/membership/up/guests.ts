@@ -152,7 +152,7 @@ function diskError(
   });
 }
 
-/** A disk with the VMID of one of the cluster's guests would be deleted with it (docs/facts/proxmox.md#another-number). */
+/** A disk with the VMID of one of the cluster's guests would be deleted with it (docs/dev/facts/proxmox.md#another-number). */
 function foreignDisks(facts: GuestFacts, guest: LocalGuest, numbers: ReadonlySet<string>): DiskObstacle[] {
   return guest.volumes
     .filter(({ owner }) => numbers.has(`${owner}`) && !facts.guests.some(({ id }) => id === `${owner}`))

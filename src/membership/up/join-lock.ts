@@ -22,7 +22,7 @@ interface KnownMember {
  * Returns the lock that allows one join at a time. It is held on the node with the lowest ID, so a join needs root SSH
  * access to that node. The cluster is checked again under the lock, because another host may have joined or failed to
  * join since the plan was made. No node may have this host's name, because pvecm would replace it
- * (docs/facts/proxmox.md#join).
+ * (docs/dev/facts/proxmox.md#join).
  */
 export function joinLockOn(
   self: Self,

@@ -318,7 +318,7 @@ async function allSteps(decision: PlannedDecision, input: PlanInput): Promise<St
     ...(input.renumberings?.length
       ? [renumberWithRestart(node, input.renumberings, input.restarts ?? [])]
       : []),
-    // The join creates a new certificate anyway (docs/facts/proxmox.md#name-and-address).
+    // The join creates a new certificate anyway (docs/dev/facts/proxmox.md#name-and-address).
     publishAddress({ node, address, renewCertificate: false }),
     ...(await planExtraLinks(cluster, shell, reach, plainLock)),
     armGuardStep(

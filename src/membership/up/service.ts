@@ -90,7 +90,7 @@ async function approved(host: Host, service: string): Promise<string[] | undefin
   return facts.kind === "answers" ? approvedAddresses(facts.status.capabilities, service) : undefined;
 }
 
-/** Source: docs/facts/tailscale.md#services. An unknown version counts as new enough. */
+/** Source: docs/dev/facts/tailscale.md#services. An unknown version counts as new enough. */
 function isOlder(version: string): boolean {
   const [, major, minor] = /^(\d+)\.(\d+)/.exec(version) ?? [];
   return major === "1" && Number(minor) < 86;

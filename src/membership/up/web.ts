@@ -156,7 +156,7 @@ async function showPage(
   const error = failed.get(WEB_PAGE);
   if (error) return { kind: "none", reason: `${error.message}: ${error.likely}` };
   if (steps.length === 0 || web.kind === "none") return web;
-  // pveproxy's old workers present the old certificate for about 5 s (docs/facts/proxmox.md#certificates).
+  // pveproxy's old workers present the old certificate for about 5 s (docs/dev/facts/proxmox.md#certificates).
   const steadyMs = web.kind === "cert" ? 15_000 : undefined;
   const phase = context.ui.progress.phase("Web", "testing the web interface");
   return verified(phase, web.kind, selfIn(context), steadyMs);
@@ -291,7 +291,7 @@ export async function readPort(host: Host, dnsName: string, address: string): Pr
   return { kind: "foreign", message: "another program on this host uses port 443" };
 }
 
-/** tailscaled keeps listening after a logout or a rename, although it serves nothing (docs/facts/tailscale.md#logout). */
+/** tailscaled keeps listening after a logout or a rename, although it serves nothing (docs/dev/facts/tailscale.md#logout). */
 async function isOnlyTailscaledOn443(host: Host): Promise<boolean> {
   const { stdout } = await host.run(["ss", "-Hltnp", "sport = :443"], { timeoutMs: 5_000 });
   const listeners = stdout.split("\n").filter(Boolean);

@@ -171,7 +171,7 @@ WantedBy=multi-user.target
  * switches to the LAN once all of the following have held for a minute, and back once they have not held for as long:
  * - A node at this site is on the LAN, but does not respond over the tailnet.
  * - No node at another site is connected, because nodes that reach only some of the others never agree on a ring
- *   (docs/facts/corosync.md#changing-links).
+ *   (docs/dev/facts/corosync.md#changing-links).
  * - The site has a majority of the votes.
  *
  * It runs permanently, because a node that still has its tailnet must cooperate with one that has booted without it.

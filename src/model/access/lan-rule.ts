@@ -18,7 +18,7 @@ import {
 import { readOwnLan } from "../own-lan.ts";
 
 // The Proxmox firewall admits the network to which a node's name resolves, so a node whose name resolves to its tailnet
-// address loses its LAN (docs/facts/proxmox.md#firewall). One rule in the node's own host.fw gives it back. The
+// address loses its LAN (docs/dev/facts/proxmox.md#firewall). One rule in the node's own host.fw gives it back. The
 // cluster-wide set "management" is not used, because many sites have the same address range.
 
 const MARK = "# tailmox: management from the LAN";

@@ -22,7 +22,7 @@ interface OwnName {
 
 /**
  * Restores the host's own entry in /etc/hosts, and starts pve-cluster, which cannot start without it
- * (docs/facts/proxmox.md#name-and-address).
+ * (docs/dev/facts/proxmox.md#name-and-address).
  */
 export function ownNameBack({ self, members, runs }: OwnName): Step {
   const { name, address } = self;

@@ -1,4 +1,4 @@
-/** What the nodes need from each other's sshd, judged by the output of `sshd -T` (docs/facts/hosts.md#roots-login). */
+/** What the nodes need from each other's sshd, judged by the output of `sshd -T` (docs/dev/facts/hosts.md#roots-login). */
 
 import { covers, parsePrefix } from "../../ip.ts";
 

@@ -1,6 +1,6 @@
 /**
  * With accept-routes, a subnet route of the tailnet takes precedence over a host's own LAN
- * (docs/facts/tailscale.md#settings-that-hurt). This finds such routes, and a way out that keeps the other routes.
+ * (docs/dev/facts/tailscale.md#settings-that-hurt). This finds such routes, and a way out that keeps the other routes.
  */
 
 import { z } from "zod";

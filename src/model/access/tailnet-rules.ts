@@ -17,7 +17,7 @@ import { TUNNEL_PORT } from "../../tailnet/policy/needs.ts";
 import { editRules } from "./lan-rule.ts";
 
 // Tailscale's own rules normally accept all that arrives through the tunnel. With Proxmox's nftables firewall, or without
-// those rules, a node needs rules in its host.fw (docs/facts/proxmox.md#the-nftables-firewall). They name the interface
+// those rules, a node needs rules in its host.fw (docs/dev/facts/proxmox.md#the-nftables-firewall). They name the interface
 // instead of the nodes, so they also hold for a host that joins later, and the tailnet policy decides who may connect.
 
 interface Opening {

@@ -78,7 +78,7 @@ export async function askPort443(reader: Reader, dnsName: string): Promise<Port4
 
 /**
  * If Serve is not yet enabled for the tailnet, the command prints a URL and waits forever, or exits with 0 without
- * doing anything. It therefore has a timeout, and only the resulting settings count (docs/facts/tailscale.md#serve).
+ * doing anything. It therefore has a timeout, and only the resulting settings count (docs/dev/facts/tailscale.md#serve).
  */
 async function serve(writer: Writer, dnsName: string): Promise<void> {
   const argv: Argv = ["tailscale", "serve", "--bg", "--yes", "--https=443", WEB_TARGET];
@@ -115,7 +115,7 @@ function failed(likely: string, fix: string): UserError {
 
 /**
  * Fetches Tailscale's certificate for this host. tailscaled caches it, and renews it while `serve` uses it. With
- * `toFiles`, the certificate and its key are also stored for pveproxy (docs/facts/tailscale.md#certificates).
+ * `toFiles`, the certificate and its key are also stored for pveproxy (docs/dev/facts/tailscale.md#certificates).
  */
 export function fetchCertificate(dnsName: string, { toFiles }: { toFiles: boolean }): Step {
   return {
@@ -182,7 +182,7 @@ function notIssued(likely: string): UserError {
 
 /**
  * Installs Tailscale's certificate in pveproxy. This must come after a join, which removes it
- * (docs/facts/proxmox.md#certificates).
+ * (docs/dev/facts/proxmox.md#certificates).
  */
 export function setCertificate({ node, dnsName, address }: ServeSpec & { readonly node: string }): Step {
   return {

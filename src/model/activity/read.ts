@@ -108,7 +108,7 @@ export async function findHindrance(
 
 /**
  * Whether Proxmox is migrating the guest between its node and this one. The lock alone outlives a migration that is killed
- * (docs/facts/proxmox.md#guest-processes). Throws if a node does not answer.
+ * (docs/dev/facts/proxmox.md#guest-processes). Throws if a node does not answer.
  */
 export async function isMigratingWith(cluster: Cluster, node: Host, guest: GuestSetup): Promise<boolean> {
   if (guest.settings.get("lock") !== "migrate") return false;

@@ -1,4 +1,4 @@
-/** What may begin during what. A part of docs/mechanisms.md and a test for each pair are generated from this table. */
+/** What may begin during what. A part of docs/dev/mechanisms.md and a test for each pair are generated from this table. */
 
 import { type ErrorCode, UserError } from "../../errors.ts";
 import { type Activity, activitiesOf, explain, type Subject } from "./activity.ts";

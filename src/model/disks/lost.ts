@@ -75,7 +75,7 @@ function onThin(storages: Facts["storages"], node: NodeFacts, guest: GuestSetup,
 
 function onZfs({ name: node, datasets }: NodeFacts, names: readonly string[]) {
   if (!datasets) return undefined;
-  // A suspended pool is left out of the listing (docs/facts/zfs.md#suspended-pools).
+  // A suspended pool is left out of the listing (docs/dev/facts/zfs.md#suspended-pools).
   const absent = names.map(dirname).find((parent) => !datasets.has(parent));
   const trouble =
     absent &&

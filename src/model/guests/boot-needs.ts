@@ -1,6 +1,6 @@
 /**
  * Finds the guests without which a node cannot join the tailnet. Unless they start without quorum, such a node does not
- * come back from a reboot (docs/facts/proxmox.md#reboots). read-needs.ts and probed-needs.ts gather the facts.
+ * come back from a reboot (docs/dev/facts/proxmox.md#reboots). read-needs.ts and probed-needs.ts gather the facts.
  */
 
 import { isIPv4 } from "node:net";

@@ -1,6 +1,6 @@
 /**
  * Finds the home LAN of a network card, and the setting with which the card stays in that LAN on another node
- * (docs/facts/guest-network.md#moving-a-guest). Only `bridge` and `tag` ever change. It is pure.
+ * (docs/dev/facts/guest-network.md#moving-a-guest). Only `bridge` and `tag` ever change. It is pure.
  */
 
 import {

@@ -186,7 +186,7 @@ export async function findOtherHosts(
   return found.flat();
 }
 
-/** The port of pveproxy (docs/facts/proxmox.md#ports-and-services). */
+/** The port of pveproxy (docs/dev/facts/proxmox.md#ports-and-services). */
 export const WEB_PORT = 8006;
 
 const BUSY_MS = 10_000;

@@ -58,7 +58,7 @@ export interface InspectedNode {
   readonly silent: "shut out" | "refused" | "late" | "no monitor" | undefined;
   /**
    * Whether the node's SSH server responds promptly, but root's login never completes. sshd reads root's keys from
-   * /etc/pve, so this is how a hanging /etc/pve looks from another node (docs/facts/proxmox.md#a-hanging-etcpve).
+   * /etc/pve, so this is how a hanging /etc/pve looks from another node (docs/dev/facts/proxmox.md#a-hanging-etcpve).
    */
   readonly loginStalls?: boolean;
   /** Whether some of the node's answers did not arrive in time. */

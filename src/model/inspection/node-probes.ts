@@ -203,7 +203,7 @@ function linkProbes(id: number, address: string, isThorough: boolean): Record<st
   };
 }
 
-/** Nodes need each other's sshd and pveproxy (docs/facts/proxmox.md#ports-and-services). */
+/** Nodes need each other's sshd and pveproxy (docs/dev/facts/proxmox.md#ports-and-services). */
 const PORTS = [22, 8006] as const;
 
 export function file(path: string, seconds = 5): Probe {

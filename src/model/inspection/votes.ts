@@ -26,7 +26,7 @@ export function votesOf(facts: InspectedCluster): PvecmStatus | undefined {
 
 /**
  * corosync counts a failed node until the token and consensus timeouts have passed, which takes 22 s with the settings
- * of `tailmox up` (docs/facts/corosync.md#outages). Its links already show the failure after 8 s.
+ * of `tailmox up` (docs/dev/facts/corosync.md#outages). Its links already show the failure after 8 s.
  */
 function withoutDisconnected(votes: PvecmStatus, { members }: InspectedCluster): PvecmStatus {
   const present = members.filter(({ id }) => votes.presentIds.includes(id));
@@ -49,7 +49,7 @@ function withoutDisconnected(votes: PvecmStatus, { members }: InspectedCluster):
 
 /**
  * A ring ID is the lowest node ID, a dot, and a hexadecimal sequence number that only grows
- * (docs/facts/corosync.md#ring-and-node-ids).
+ * (docs/dev/facts/corosync.md#ring-and-node-ids).
  */
 function ringNumber({ ringId }: PvecmStatus): number {
   return Number.parseInt(ringId.split(".")[1] ?? "0", 16);

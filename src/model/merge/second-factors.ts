@@ -1,4 +1,4 @@
-/** Merges priv/tfa.cfg by user and by second factor (docs/facts/proxmox.md#access-control-files). */
+/** Merges priv/tfa.cfg by user and by second factor (docs/dev/facts/proxmox.md#access-control-files). */
 
 import { fieldsOf, isObject, itemsOf, parseJson } from "../../host/json.ts";
 import { linesOf, mergeSecrets, ownerOfPassword, ownerOfSecret } from "./lines.ts";

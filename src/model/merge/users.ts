@@ -1,4 +1,4 @@
-/** Merges user.cfg, so that whatever either side has revoked stays revoked (docs/facts/proxmox.md#access-control-files). */
+/** Merges user.cfg, so that whatever either side has revoked stays revoked (docs/dev/facts/proxmox.md#access-control-files). */
 
 import { trim } from "../../host/unix-text.ts";
 import { listOf } from "../../pve/files/section-file.ts";

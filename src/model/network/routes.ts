@@ -1,4 +1,4 @@
-/** Checks that the tailnet routes each guest's address to its node (docs/facts/guest-network.md#policy-and-routes). */
+/** Checks that the tailnet routes each guest's address to its node (docs/dev/facts/guest-network.md#policy-and-routes). */
 
 import { adminPage, ownLoginServer } from "../../tailnet/cli/login.ts";
 import type { TailnetNode } from "../../tailnet/cli/tailnet.ts";

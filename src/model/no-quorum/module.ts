@@ -1,5 +1,5 @@
 /**
- * Loads src/host/scripts/no-quorum.pl into Proxmox's programs (docs/facts/no-quorum.md). All of it is in /run, and stays
+ * Loads src/host/scripts/no-quorum.pl into Proxmox's programs (docs/dev/facts/no-quorum.md). All of it is in /run, and stays
  * until the next boot even if tailmox is removed, because a running guest's helpers fail without the module.
  */
 
@@ -81,7 +81,7 @@ export async function allowGuests(
   });
 }
 
-/** A container's hooks run under systemd. No unit may name a VM's scope, or the VM cannot start (docs/facts/no-quorum.md). */
+/** A container's hooks run under systemd. No unit may name a VM's scope, or the VM cannot start (docs/dev/facts/no-quorum.md). */
 function filesOf({ id, tool }: GuestId): InstalledFile[] {
   return tool === "pct"
     ? [`pve-container@${id}.service`, `pve-container-debug@${id}.service`].map(dropIn)

@@ -98,7 +98,7 @@ function isWanted(guest: GuestSetup): boolean {
   );
 }
 
-/** That a guest could have a replica protects nothing (docs/decisions.md#backups-for-guests-without-a-replica). */
+/** That a guest could have a replica protects nothing (docs/dev/decisions.md#backups-for-guests-without-a-replica). */
 function getsReplica(guest: GuestSetup, facts: BackupFacts, targets: readonly string[]): boolean {
   const { cluster, adjustments } = facts;
   const jobs = jobsOf(cluster, guest.id).filter(({ isBeingRemoved }) => !isBeingRemoved);

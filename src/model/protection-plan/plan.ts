@@ -4,7 +4,7 @@
  * pure and never throws. remedies.ts chooses the remedies, and wording.ts makes the sentences.
  *
  * The system disk decides the kind of job. Any other disk that cannot come along is left out, unless Proxmox's own job
- * would fail on it (docs/facts/proxmox.md#migration-and-replication).
+ * would fail on it (docs/dev/facts/proxmox.md#migration-and-replication).
  */
 
 import { unix } from "../../host/unix-text.ts";

@@ -45,7 +45,7 @@ export interface UnreplicatedDisk extends Disk {
   readonly needsSkip: boolean;
 }
 
-/** docs/scripting.md explains these codes, which are stable. */
+/** docs/reference/scripting.md explains these codes, which are stable. */
 export type Reason =
   | "bind-mount"
   | "passed-through"

@@ -1,6 +1,6 @@
 # Written by tailmox. It takes the place of "sleep 2" in the loops of protect.sh, and skips the rounds in which none of
 # their files has changed. pmxcfs has neither events nor one version for all files, so this compares its counters, and
-# the size and time of the other files (docs/facts/proxmox.md#noticing-changes). It starts no program.
+# the size and time of the other files (docs/dev/facts/proxmox.md#noticing-changes). It starts no program.
 #
 # Arguments: the most rounds to wait, what the previous call has printed, and the files and directories.
 # If /etc/pve hangs for 10 s, it ends with SIGALRM.

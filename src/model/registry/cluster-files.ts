@@ -200,7 +200,7 @@ export const CLUSTER_WIDE_FILES: readonly Installed[] = [
   {
     names: ["/etc/pve/priv/tailmox-saved"],
     purpose:
-      "The configurations of restore points, deleted guests and saved data on LVM-thin, and those from before a [restore](restore.md)",
+      "The configurations of restore points, deleted guests and saved data on LVM-thin, and those from before a [restore](../guide/restore.md)",
     createdBy:
       "`restore`, `failover`, `failback`, `migrate`, `tailmox-compare.service` and `tailmox-restore-points.service`",
     removedBy: "`restore --delete`, and the pruning of points",
@@ -218,7 +218,8 @@ export const CLUSTER_WIDE_FILES: readonly Installed[] = [
   },
   {
     names: ["/etc/pve/tailmox-network.json"],
-    purpose: "Each site's LANs, and the addresses that guests [keep at other sites](guest-network.md)",
+    purpose:
+      "Each site's LANs, and the addresses that guests [keep at other sites](../howto/guest-network.md)",
     createdBy: "`network enable`",
     removedBy: "`network disable`, once every node has removed its service",
     leave: "delete",
@@ -238,7 +239,7 @@ export const CLUSTER_WIDE_FILES: readonly Installed[] = [
   {
     names: ["/etc/pve/tailmox-storages.json"],
     purpose:
-      "What each node has seen of the [storages' servers](backups.md#a-storage-is-lost-with-its-server)",
+      "What each node has seen of the [storages' servers](../howto/backups.md#a-storage-is-lost-with-its-server)",
     createdBy: "`tailmox-config.service`",
     leave: "delete",
     undo: "delete",
@@ -246,7 +247,7 @@ export const CLUSTER_WIDE_FILES: readonly Installed[] = [
   },
   {
     names: ["/etc/pve/tailmox-backups.json"],
-    purpose: "The [newest backups](backups.md#what-the-reports-know) that each node has found",
+    purpose: "The [newest backups](../howto/backups.md#what-the-reports-know) that each node has found",
     createdBy: "`tailmox-config.service`",
     leave: "delete",
     undo: "delete",
@@ -254,7 +255,8 @@ export const CLUSTER_WIDE_FILES: readonly Installed[] = [
   },
   {
     names: ["/etc/pve/tailmox-backup-jobs.json"],
-    purpose: "The node on which a [backup job](backups.md#backup-jobs-after-a-move) last covered each guest",
+    purpose:
+      "The node on which a [backup job](../howto/backups.md#backup-jobs-after-a-move) last covered each guest",
     createdBy: "`tailmox-config.service`",
     leave: "delete",
     undo: "delete",
@@ -262,7 +264,8 @@ export const CLUSTER_WIDE_FILES: readonly Installed[] = [
   },
   {
     names: ["/etc/pve/tailmox-backup-copies.json"],
-    purpose: "The guests whose [backups](backups.md) are copied to another site, and the last copy of each",
+    purpose:
+      "The guests whose [backups](../howto/backups.md) are copied to another site, and the last copy of each",
     createdBy: "`tailmox-config.service`, with the setting `backup-copies`",
     leave: "delete",
     undo: "delete",
@@ -278,8 +281,7 @@ export const CLUSTER_WIDE_FILES: readonly Installed[] = [
   },
   {
     names: ["/etc/pve/tailmox-routers.json"],
-    purpose:
-      "The original configuration of each [router that was failed over](start-without-quorum.md#routers)",
+    purpose: "The original configuration of each [router that was failed over](../howto/quorum.md#routers)",
     createdBy: "`failover` and `failback`",
     removedBy: "`tailmox-compare.service`, when the router's node is back",
     leave: "delete",

@@ -1,6 +1,6 @@
 /**
  * The registry declares every file and unit that tailmox leaves on a host, and what removes it. `leave`, `undo`,
- * `support`, the checks of `doctor` for damaged files, and the tables of docs/host-changes.md are derived from it. The tests
+ * `support`, the checks of `doctor` for damaged files, and the tables of docs/reference/host-changes.md are derived from it. The tests
  * fail if the code has a path, a unit or a state file that is missing here, or if packaging/postrm disagrees.
  */
 
@@ -107,14 +107,14 @@ export const FILES: readonly Installed[] = [
   {
     names: ["/var/lib/vz/tailmox-backups"],
     purpose:
-      "The storage `tailmox-backups`, with the [archives of guests without a replica](backups.md#where-the-archives-are). `setup` may mount a thin volume on it, with a line in `/etc/fstab`.",
+      "The storage `tailmox-backups`, with the [archives of guests without a replica](../howto/backups.md#where-the-archives-are). `setup` may mount a thin volume on it, with a line in `/etc/fstab`.",
     createdBy: "The setting `backup-copies`",
     removedBy: "Only you, because it may have the last copy of a guest",
   },
   {
     names: ["/var/lib/vz/tailmox-transit"],
     purpose:
-      "The disks of a [restored guest on its way back](failback.md#guests-that-were-restored-from-a-backup) to or from ZFS. Meanwhile, `/etc/pve/storage.cfg` has the storage `tailmox-transit-VMID`.",
+      "The disks of a [restored guest on its way back](../trouble/failover-cases.md#guests-that-were-restored-from-a-backup) to or from ZFS. Meanwhile, `/etc/pve/storage.cfg` has the storage `tailmox-transit-VMID`.",
     createdBy: "`failback` and `migrate`",
     removedBy: "The same commands, once the guest no longer uses it. Empty directories stay.",
   },
@@ -192,7 +192,8 @@ export const FILES: readonly Installed[] = [
   {
     names: ["/var/lib/tailmox/periods/set-aside"],
     part: "protection",
-    purpose: "The copies of [changes that wait for your decision](recovery.md#changes-that-were-set-aside)",
+    purpose:
+      "The copies of [changes that wait for your decision](../trouble/recovery.md#changes-that-were-set-aside)",
     createdBy: "`tailmox-compare.service`",
     removedBy: "`recover --put-back` or `recover --dismiss changes`",
     undo: "step",
@@ -229,7 +230,7 @@ export const FILES: readonly Installed[] = [
   },
   {
     names: ["/run/tailmox-sites.json"],
-    purpose: "When a [site](sites.md) could last not be detected",
+    purpose: "When a [site](../howto/quorum.md#sites) could last not be detected",
     createdBy: "The detection of sites",
     removedBy: "A reboot",
     state: SITE_DETECTION_STATE,
@@ -294,7 +295,8 @@ export const FILES: readonly Installed[] = [
   },
   {
     names: [LOCATION_STATE.path],
-    purpose: "Which hosts were at this node's [site](sites.md#when-a-host-moves), so that it notices a move",
+    purpose:
+      "Which hosts were at this node's [site](../howto/quorum.md#when-a-host-moves), so that it notices a move",
     createdBy: "`tailmox-config.service`",
     leave: "delete",
     undo: "delete",

@@ -10,7 +10,7 @@ export const THIN_OBJECTS: readonly Installed[] = [
   },
   {
     names: ["tmx_VOLUME_auto-TIME"],
-    purpose: "A disk of a [scheduled restore point](restore.md#schedule-restore-points)",
+    purpose: "A disk of a [scheduled restore point](../guide/restore.md#schedule-restore-points)",
     createdBy: "`tailmox-restore-points.service`, and a sync on its target",
     removedBy:
       "The same, `restore VMID scheduled --delete`, or `tailmox-thin.service` before the pool fills up",

@@ -42,7 +42,7 @@ export const PERMANENT_UNITS: readonly Units[] = [
     sources: ["src/services/start-guests.ts"],
     part: "start-without-quorum",
     purpose:
-      "[Starts the chosen guests](start-without-quorum.md) if the node boots without quorum. The tags `tailmox-start-without-quorum` and `tailmox-wait-for-quorum` include and exclude a guest.",
+      "[Starts the chosen guests](../howto/quorum.md#start-guests-without-quorum) if the node boots without quorum. The tags `tailmox-start-without-quorum` and `tailmox-wait-for-quorum` include and exclude a guest.",
     createdBy: "The setting `start-without-quorum`, on all nodes",
     removedBy: "Setting it to `off`",
     leave: "step",
@@ -63,7 +63,7 @@ export const PERMANENT_UNITS: readonly Units[] = [
     sources: ["src/model/access/lan-fallback.sh"],
     part: "corosync",
     purpose:
-      "Provides the [LAN fallback](sites.md#when-a-site-loses-its-internet-connection) by temporarily adding the LAN as link 1 to the local `corosync.conf`.",
+      "Provides the [LAN fallback](../howto/quorum.md#when-a-site-loses-its-internet-connection) by temporarily adding the LAN as link 1 to the local `corosync.conf`.",
     createdBy: "`up`, on nodes behind the same router",
     removedBy: "`up --to-lan`",
     undo: "step",

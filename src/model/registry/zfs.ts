@@ -46,7 +46,7 @@ export const ZFS_OBJECTS: readonly Installed[] = [
   },
   {
     names: [`@${POINT_PREFIX}TIME`],
-    purpose: "A [scheduled restore point](restore.md#schedule-restore-points)",
+    purpose: "A [scheduled restore point](../guide/restore.md#schedule-restore-points)",
     createdBy: "`tailmox-restore-points.service`",
     removedBy: "The same unit, or `restore VMID scheduled --delete`",
   },
@@ -58,7 +58,8 @@ export const ZFS_OBJECTS: readonly Installed[] = [
   },
   {
     names: [`${SAVED_PREFIX}VMID-TIME-VOLUME`],
-    purpose: "Saved [unreplicated changes](failback.md), a state from before a restore, or a whole disk",
+    purpose:
+      "Saved [unreplicated changes](../trouble/failover-cases.md#special-cases-of-a-failback), a state from before a restore, or a whole disk",
     createdBy: "`tailmox-takeover.service`, `tailmox-compare.service`, `restore`, `failback --undo`",
     removedBy: "`failover --unreplicated VMID --delete` or `restore --delete`, which destroy the data",
   },

@@ -1,6 +1,6 @@
 /**
  * LXC maps only those IDs of a node into a container that /etc/subuid and /etc/subgid give to root, and a new node has
- * only the default range (docs/facts/proxmox.md#id-mappings). tailmox adds the missing ranges just before it starts such a
+ * only the default range (docs/dev/facts/proxmox.md#id-mappings). tailmox adds the missing ranges just before it starts such a
  * container on another node. They stay, because the container needs them at every start.
  */
 

@@ -1,4 +1,4 @@
-/** Declares every setting of the cluster. `tailmox config` and the table in docs/settings.md are derived from it. */
+/** Declares every setting of the cluster. `tailmox config` and the table in docs/reference/settings.md are derived from it. */
 
 import { z } from "zod";
 import { clock } from "../../host/clock.ts";

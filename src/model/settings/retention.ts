@@ -1,4 +1,4 @@
-/** How many restore points are kept, in the words of Proxmox's backup retention (docs/facts/proxmox.md#snapshots). */
+/** How many restore points are kept, in the words of Proxmox's backup retention (docs/dev/facts/proxmox.md#snapshots). */
 
 import { z } from "zod";
 

@@ -1,5 +1,5 @@
 /**
- * A site on the command line (docs/scripting.md#arguments). A word names a site only if it names no node and, where a
+ * A site on the command line (docs/reference/scripting.md#arguments). A word names a site only if it names no node and, where a
  * command takes one in that place, no guest. `site:NAME` always names the site.
  */
 

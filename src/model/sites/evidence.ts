@@ -85,7 +85,7 @@ export async function readEvidence(
   );
 }
 
-/** Source: docs/facts/tailscale.md#endpoints. */
+/** Source: docs/dev/facts/tailscale.md#endpoints. */
 const netmapJson = z.object({
   Peers: z
     .array(z.object({ Addresses: z.array(z.string()).nullish(), Endpoints: z.array(z.string()).nullish() }))

@@ -1,6 +1,6 @@
 /**
  * Whether there is room in a pool, and what gives way. The order of claims is the owner's guests, saved data, a current
- * replica, and then history. The drivers only measure, list and delete. docs/decisions.md#space has the reasons.
+ * replica, and then history. The drivers only measure, list and delete. docs/dev/decisions.md#space has the reasons.
  */
 
 import { type Capacity, type Level, LIMITS, LIST_LIMITS, roomBefore } from "./limits.ts";

@@ -1,4 +1,4 @@
-/** The one table of fill levels, for ZFS and LVM-thin. docs/space.md explains each of them to the owner. */
+/** The one table of fill levels, for ZFS and LVM-thin. docs/howto/space.md explains each of them to the owner. */
 
 import type { FileSystem } from "../../host/free-space.ts";
 import { SNAPSHOT_BYTES } from "../../storage/pool.ts";

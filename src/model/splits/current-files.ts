@@ -58,7 +58,7 @@ export function untilMembershipChanges({ here }: Cluster): Cluster {
 
 /**
  * Returns a text that changes with the membership, the quorum and each start of pmxcfs
- * (docs/facts/proxmox.md#cluster-file-system), or undefined if it cannot be read.
+ * (docs/dev/facts/proxmox.md#cluster-file-system), or undefined if it cannot be read.
  */
 async function readEpoch(here: Reader): Promise<string | undefined> {
   const paths = ["/etc/pve/.members", "/etc/pve/.version"];

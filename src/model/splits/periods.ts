@@ -1,5 +1,5 @@
 /**
- * When two sides meet, pmxcfs keeps one database and discards the other (docs/facts/proxmox.md#after-a-split). periods.pl
+ * When two sides meet, pmxcfs keeps one database and discards the other (docs/dev/facts/proxmox.md#after-a-split). periods.pl
  * keeps what this node's side has changed, and explains how. This file reads those copies.
  */
 

@@ -1,4 +1,4 @@
-/** Finds out from one node which machine is behind each storage (docs/facts/proxmox.md#storage-servers). It only reads. */
+/** Finds out from one node which machine is behind each storage (docs/dev/facts/proxmox.md#storage-servers). It only reads. */
 
 import { isIP } from "node:net";
 import { UserError } from "../../errors.ts";

@@ -17,7 +17,7 @@ export interface RenamedStorage {
 
 /**
  * Finds the ZFS storages that need no name of their own. One that the owner has since given to other nodes is left alone,
- * because a job that knows a replica by both names deletes it as stale (docs/facts/zfs.md#what-proxmox-can-build-on).
+ * because a job that knows a replica by both names deletes it as stale (docs/dev/facts/zfs.md#what-proxmox-can-build-on).
  */
 export function findRenamedStorages(storages: readonly Section[]): RenamedStorage[] {
   const pools = storages.filter((storage) => zfsPoolOf(storage) && !isOn(storage, "disable"));

@@ -1,4 +1,4 @@
-/** The addresses under which nodes reach the servers of their storages (docs/facts/proxmox.md#storage-servers). */
+/** The addresses under which nodes reach the servers of their storages (docs/dev/facts/proxmox.md#storage-servers). */
 
 import { isIP } from "node:net";
 import type { Reader } from "../../host/host.ts";

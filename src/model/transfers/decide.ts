@@ -1,6 +1,6 @@
 /**
  * Whose data crosses a node's uplink now, and how fast. Each transfer asks this with the same tickets (board.ts), so
- * their answers agree without a process that is in charge. docs/decisions.md#one-admission-for-transfers has the reasons.
+ * their answers agree without a process that is in charge. docs/dev/decisions.md#one-admission-for-transfers has the reasons.
  */
 
 import { TRANSFER_KINDS, type TransferKind } from "../records/tickets.ts";

@@ -1,7 +1,7 @@
 /**
  * A guest's configuration is always current, because /etc/pve is shared, but its replica is as old as the last sync.
  * This file finds what the configuration says about data that the replica does not have
- * (docs/facts/proxmox.md#a-configuration-that-is-newer-than-its-replica).
+ * (docs/dev/facts/proxmox.md#a-configuration-that-is-newer-than-its-replica).
  */
 
 import type { Reader } from "../../host/host.ts";
@@ -219,7 +219,7 @@ export function adjustSections(
 
 /**
  * Proxmox does not replicate a cloud-init drive. It creates a missing one at the start, but only after it has waited 300 s
- * for its device (docs/facts/proxmox.md#cloud-init-drives). On LVM-thin it does not wait.
+ * for its device (docs/dev/facts/proxmox.md#cloud-init-drives). On LVM-thin it does not wait.
  */
 export function absentCloudInitDrives(guest: GuestConfig, { storages, datasets }: Replicas): string[] {
   return volumesOf({ settings: nextSettings(guest) })

@@ -4,7 +4,7 @@ import { trim, unix } from "../../host/unix-text.ts";
 /** The output of `corosync-cmapctl`, as unconverted values by key. */
 export type Cmap = ReadonlyMap<string, string>;
 
-/** Parses lines of the form `KEY (TYPE) = VALUE`, and ignores all others (docs/facts/corosync.md#cmap). */
+/** Parses lines of the form `KEY (TYPE) = VALUE`, and ignores all others (docs/dev/facts/corosync.md#cmap). */
 export const parseCmap = rememberLast((text: string): Cmap => {
   return new Map(
     [...text.matchAll(unix(/^(\S+) \(\w+\) = (.*)$/gm))].map(([, key = "", value = ""]) => [
@@ -48,7 +48,7 @@ export function knetStats(stats: Cmap): ReadonlyMap<number, KnetStats> {
     if (!stats.has(`stats.knet.node${id}.link${first}.connected`)) continue;
     const figure = (name: string, link = first) =>
       Number(stats.get(`stats.knet.node${id}.link${link}.${name}`) ?? 0);
-    // The node's entry for itself is a loopback link, which has this MTU (docs/facts/corosync.md#cmap).
+    // The node's entry for itself is a loopback link, which has this MTU (docs/dev/facts/corosync.md#cmap).
     if (figure("mtu") === 65_535) continue;
     const isSampled = figure("latency_samples") > 0;
     found.set(id, {

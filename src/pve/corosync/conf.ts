@@ -127,7 +127,7 @@ interface ConfSection {
 
 /**
  * Splits a corosync.conf into lines whose texts add up to the file. corosync parses by lines and Proxmox by words, so
- * only syntax that both read in the same way is accepted (docs/facts/proxmox.md#corosync-conf). Throws E_COROSYNC_CONF
+ * only syntax that both read in the same way is accepted (docs/dev/facts/proxmox.md#corosync-conf). Throws E_COROSYNC_CONF
  * for any other line, and for duplicate node IDs.
  */
 export function corosyncLines(text: string): ConfLine[] {
@@ -271,7 +271,7 @@ export function qdeviceAddress(text: string): string | undefined {
 
 /**
  * Sets or removes the QDevice, increments config_version, and keeps everything else byte for byte. The section is the
- * one that `pvecm qdevice setup` writes (docs/facts/proxmox.md#third-vote). Throws E_COROSYNC_CONF if the file is not
+ * one that `pvecm qdevice setup` writes (docs/dev/facts/proxmox.md#third-vote). Throws E_COROSYNC_CONF if the file is not
  * understood, or already breaks ties in another way.
  */
 export function withQdevice(text: string, host: string | undefined): string {

@@ -1,6 +1,6 @@
 /**
  * While a QDevice is configured, corosync expects at least its vote and the node's own, so a single node cannot be given
- * quorum (docs/facts/corosync.md#votes). The QDevice's vote is therefore set to 0 in the running corosync.
+ * quorum (docs/dev/facts/corosync.md#votes). The QDevice's vote is therefore set to 0 in the running corosync.
  *
  * That must not outlast the outage: a QDevice that this node does not talk to would give its vote to the other node, and
  * both would be quorate. A service restores the vote. Like the change itself, it does not survive a reboot.

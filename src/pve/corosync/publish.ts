@@ -3,7 +3,7 @@ import type { Host } from "../../host/host.ts";
 import { isLocked, lockPath, swapPveFile, untilUnlocked, writeFailed } from "../files/write.ts";
 import { MASTER_CONF } from "./files.ts";
 
-/** The cluster's corosync.conf (docs/facts/proxmox.md#corosync-conf). */
+/** The cluster's corosync.conf (docs/dev/facts/proxmox.md#corosync-conf). */
 export interface CorosyncConfig {
   /** Returns the text, or undefined on a standalone host and while /etc/pve is not mounted. */
   read(): Promise<string | undefined>;

@@ -16,7 +16,7 @@ const CERTUTIL = "corosync-qdevice-net-certutil";
 /**
  * Creates one certificate for the cluster, has the QDevice host sign it, and installs it in a new store on each node,
  * which discards whatever a failed attempt has left. These are the commands that `pvecm qdevice setup` runs
- * (docs/facts/proxmox.md#third-vote). `failure` makes the error for a command that failed on the named host.
+ * (docs/dev/facts/proxmox.md#third-vote). `failure` makes the error for a command that failed on the named host.
  */
 export async function installQdeviceCertificates(
   { here, nodes, qnetd }: { here: Host; nodes: readonly Host[]; qnetd: Host },

@@ -112,7 +112,7 @@ export async function restartCorosync(writer: Writer): Promise<void> {
 
 /**
  * Call this after starting corosync. corosync-qdevice stops with it, but does not start with it, and the node would lack
- * the QDevice's vote until its next boot (docs/facts/corosync.md#votes). `tailmox doctor` reports a failure.
+ * the QDevice's vote until its next boot (docs/dev/facts/corosync.md#votes). `tailmox doctor` reports a failure.
  */
 export async function resumeQdevice(writer: Writer): Promise<void> {
   if (!parseCorosyncConf((await writer.text(LOCAL_CONF)) ?? "")?.qdevice) return;

@@ -26,7 +26,7 @@ export async function withTestFile<T>(
   read: (path: string, text: string) => Promise<T>,
 ): Promise<T> {
   // The name is new each time, because a name that a node has failed to find may stay invisible there for a second
-  // (docs/facts/proxmox.md#delays-and-stale-names).
+  // (docs/dev/facts/proxmox.md#delays-and-stale-names).
   const text = `${randomUUID()}\n`;
   const path = `/etc/pve/tailmox-verify-${node}-${text.slice(0, 8)}`;
   const change = { what: "write a test file to /etc/pve", undo: `rm ${path}` };

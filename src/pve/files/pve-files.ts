@@ -70,7 +70,7 @@ export const parseGuestNumbers = rememberLast((text: string): ReadonlyMap<string
   return list && new Map(Object.entries(list.ids).map(([id, { node }]) => [id, node]));
 }, 8);
 
-/** pmxcfs omits `ids` if there are no guests (docs/facts/proxmox.md#cluster-file-system). */
+/** pmxcfs omits `ids` if there are no guests (docs/dev/facts/proxmox.md#cluster-file-system). */
 const vmlistJson = z.object({
   version: z.int(),
   ids: z.record(z.string().regex(/^\d+$/), z.object({ node: z.string() })).default({}),

@@ -6,7 +6,7 @@ import { messageOf } from "../../errors.ts";
 import type { Argv, Writer } from "../../host/host.ts";
 import { waitFor } from "../../host/run.ts";
 
-/** On every node, /root/.ssh/authorized_keys is a link to this file (docs/facts/proxmox.md#cluster-file-system). */
+/** On every node, /root/.ssh/authorized_keys is a link to this file (docs/dev/facts/proxmox.md#cluster-file-system). */
 export const CLUSTER_KEYS = "/etc/pve/priv/authorized_keys";
 
 /**

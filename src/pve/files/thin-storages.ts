@@ -5,7 +5,7 @@
  *
  * Proxmox numbers a guest's disks separately in each volume group, so two of them may have one name. Such a twin also gets
  * another name wherever it is kept in another storage. The rule behind both is that a volume ID means the same disk on
- * every node (docs/decisions.md#disks-with-equal-names).
+ * every node (docs/dev/decisions.md#disks-with-equal-names).
  */
 
 import type { Reader } from "../../host/host.ts";

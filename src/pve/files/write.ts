@@ -3,7 +3,7 @@
  * pmxcfs lock and releases it again within a single command, so that a run that is killed or loses its connection leaves
  * no lock. Renames and unconditional deletions take no lock. probes.ts has the writes that only test /etc/pve, and
  * root-keys.ts has the edits of root's authorized keys.
- * Sources: docs/facts/proxmox.md#cluster-file-system and docs/facts/proxmox.md#corosync-conf.
+ * Sources: docs/dev/facts/proxmox.md#cluster-file-system and docs/dev/facts/proxmox.md#corosync-conf.
  */
 
 import { UserError } from "../../errors.ts";

@@ -1,4 +1,4 @@
-/** Which guests the owner's backup jobs cover on which node (docs/facts/proxmox.md#backup-jobs). */
+/** Which guests the owner's backup jobs cover on which node (docs/dev/facts/proxmox.md#backup-jobs). */
 
 import type { Reader } from "../../host/host.ts";
 import { unix } from "../../host/unix-text.ts";

@@ -1,4 +1,4 @@
-/** Proxmox's commands that restore a backup (docs/facts/proxmox.md#restoring-a-backup). */
+/** Proxmox's commands that restore a backup (docs/dev/facts/proxmox.md#restoring-a-backup). */
 
 import { z } from "zod";
 import type { Argv, Reader } from "../../host/host.ts";

@@ -1,4 +1,4 @@
-/** Lists the backups that a node can reach (docs/facts/proxmox.md#restoring-a-backup). */
+/** Lists the backups that a node can reach (docs/dev/facts/proxmox.md#restoring-a-backup). */
 
 import { z } from "zod";
 import { reasonOf } from "../../errors.ts";

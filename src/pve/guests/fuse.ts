@@ -1,4 +1,4 @@
-/** Freezing a container with a FUSE mount can deadlock it (docs/facts/lvm-thin.md#taking-a-version). */
+/** Freezing a container with a FUSE mount can deadlock it (docs/dev/facts/lvm-thin.md#taking-a-version). */
 
 import { isSet, nextSettings, propertiesOf } from "./config.ts";
 import type { GuestSetup } from "./guest.ts";

@@ -1,6 +1,6 @@
 /**
  * A new generation ID tells a VM that it has gone back in time or is a copy, so that it reseeds its random numbers, and a
- * domain controller does not reuse its update numbers (docs/facts/proxmox.md#snapshots).
+ * domain controller does not reuse its update numbers (docs/dev/facts/proxmox.md#snapshots).
  */
 
 import { randomUUID } from "node:crypto";

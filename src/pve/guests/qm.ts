@@ -19,7 +19,7 @@ interface QmWork {
   readonly task?: string;
   /** The VMID under which the task is listed, if it is not `vmid`. A clone's task is listed under its template. */
   readonly taskOf?: number;
-  /** Checks the result, because an exit status of 0 proves nothing (docs/facts/proxmox.md#exit-codes-lie). */
+  /** Checks the result, because an exit status of 0 proves nothing (docs/dev/facts/proxmox.md#exit-codes-lie). */
   readonly isDone: () => Promise<boolean>;
   readonly onOutput?: (stdout: string) => void;
 }

@@ -1,4 +1,4 @@
-# Arguments: run|release qm|pct VMID (docs/facts/lvm-thin.md#taking-a-version).
+# Arguments: run|release qm|pct VMID (docs/dev/facts/lvm-thin.md#taking-a-version).
 #
 # "run" reads a request as JSON, and runs its command while the guest writes nothing. Its last line is "done", "busy" if a
 # task has the guest's lock, or "changed" if the configuration is not the expected one or the guest has not stood still.

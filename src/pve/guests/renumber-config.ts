@@ -60,7 +60,7 @@ export function renumberOldJobs(text: string, from: number, to: number): string 
   );
 }
 
-/** Replaces the VMID in the pools and permissions of user.cfg (docs/facts/proxmox.md#another-number). */
+/** Replaces the VMID in the pools and permissions of user.cfg (docs/dev/facts/proxmox.md#another-number). */
 export function renumberUsers(text: string, from: number, to: number): string {
   const changed = text.split("\n").map((line) => {
     const fields = line.split(":");

@@ -1,4 +1,4 @@
-/** Deletes a guest's Proxmox snapshots while nobody is watching (docs/facts/proxmox.md#snapshots). */
+/** Deletes a guest's Proxmox snapshots while nobody is watching (docs/dev/facts/proxmox.md#snapshots). */
 
 import { UserError } from "../../errors.ts";
 import { lastLines } from "../../format.ts";

@@ -1,4 +1,4 @@
-/** A guest's Proxmox snapshots, as its configuration lists them (docs/facts/proxmox.md#snapshots). */
+/** A guest's Proxmox snapshots, as its configuration lists them (docs/dev/facts/proxmox.md#snapshots). */
 
 import { hibernationKeys, parseGuestConfig, snapshotNames } from "./config.ts";
 import { descriptionIn, withSettings } from "./edit-config.ts";

@@ -8,7 +8,7 @@ qemu='^/usr/bin/(kvm|qemu)'
 container_runs() { lxc-info -sHn "$1" 2>/dev/null | grep -qv STOPPED; }
 if [ "${2-}" = spare ]; then
   # A start holds this lock from reading the configuration until the process exists, so the lock is tested first
-  # (docs/facts/proxmox.md#guest-processes).
+  # (docs/dev/facts/proxmox.md#guest-processes).
   state=''
   for lock in "/run/lock/qemu-server/lock-$1.conf" "/run/lock/lxc/pve-config-$1.lock"; do
     [ ! -e "$lock" ] || flock -n "$lock" true || state=starting

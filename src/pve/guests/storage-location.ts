@@ -1,6 +1,6 @@
 /**
  * Where a storage keeps its volumes. The installer, `pvesm add` and the web interface write different lines for the
- * same storage, so only effective values can be compared (docs/facts/proxmox.md#storage-defaults).
+ * same storage, so only effective values can be compared (docs/dev/facts/proxmox.md#storage-defaults).
  */
 
 import { unix } from "../../host/unix-text.ts";

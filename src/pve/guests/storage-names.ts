@@ -11,7 +11,7 @@ const IN_VOLUME = /^((?:file=|volume=)?)([a-z][\w.-]*)(?=:)/i;
 /**
  * The settings other than a guest's volumes that name a storage: in guest configurations, jobs, storage.cfg and
  * /etc/vzdump.conf. Each has a pattern that matches one part of the value as a prefix and the storage's ID
- * (docs/facts/proxmox.md#storage-names).
+ * (docs/dev/facts/proxmox.md#storage-names).
  */
 const SETTINGS: readonly (readonly [setting: RegExp, name: RegExp])[] = [
   [/^(?:storage|vmstatestorage)$/, /^()([a-z][\w.-]*)$/i],

@@ -37,7 +37,7 @@ export function extendedTo(storage: Section, node: string, own: Section): Sectio
     : withSetting(wider, "nodes", [...listOf(setting(storage, "nodes")), node].join(","));
 }
 
-/** A storage without a `content` line has the default of its type (docs/facts/proxmox.md#content-types). */
+/** A storage without a `content` line has the default of its type (docs/dev/facts/proxmox.md#content-types). */
 export function contentTypesOf(storage: Section): string[] {
   const line = setting(storage, "content");
   // Most plugins of other vendors hold guests, and Proxmox has the last word when one starts.

@@ -1,4 +1,4 @@
-/** A guest's tasks, from the lists that Proxmox keeps on each node (docs/facts/proxmox.md#tasks). Reading them starts no Perl. */
+/** A guest's tasks, from the lists that Proxmox keeps on each node (docs/dev/facts/proxmox.md#tasks). Reading them starts no Perl. */
 
 import type { Reader } from "../../host/host.ts";
 import { unix } from "../../host/unix-text.ts";

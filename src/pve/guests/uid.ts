@@ -1,6 +1,6 @@
 /**
  * Newer releases of Proxmox keep a random `uid` in the setting `meta`, and assign one whenever they write a configuration
- * that has none (docs/facts/proxmox.md#guest-identity). It belongs to the guest and not to a state of it, and no two guests
+ * that has none (docs/dev/facts/proxmox.md#guest-identity). It belongs to the guest and not to a state of it, and no two guests
  * may share it. tailmox never invents one: a copy is written without it, and gets its own from Proxmox.
  *
  * A uid says nothing about whether two configurations are of the same guest (identity.ts), because two sides of a split

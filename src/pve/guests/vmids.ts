@@ -1,6 +1,6 @@
 /**
  * Which VMIDs a new guest may get. The owner sets that with `next-id` in datacenter.cfg, and Proxmox lists the VMIDs that
- * were ever used (docs/facts/proxmox.md#vmid-ranges). Guests that exist are exempt.
+ * were ever used (docs/dev/facts/proxmox.md#vmid-ranges). Guests that exist are exempt.
  */
 
 import type { Host, Reader } from "../../host/host.ts";

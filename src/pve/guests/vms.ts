@@ -23,7 +23,7 @@ export interface VmRow {
 
 /**
  * A "paused" VM holds its memory but does not run. Any other value is Proxmox's own
- * (docs/facts/proxmox.md#virtual-machines).
+ * (docs/dev/facts/proxmox.md#virtual-machines).
  */
 export type Power = "running" | "stopped" | "paused" | (string & {});
 

@@ -19,7 +19,7 @@ import { freeHa } from "./stuck.ts";
  *
  * Without HA or without quorum it only does the work. It does the same on releases whose HA cannot be disarmed, and
  * reports that. If somebody else has disarmed HA, it stays disarmed. If HA may still fence nodes, it throws E_HA_ARMED,
- * E_HA_UNKNOWN or E_COMMAND_TIMEOUT before the work (docs/facts/proxmox.md#high-availability).
+ * E_HA_UNKNOWN or E_COMMAND_TIMEOUT before the work (docs/dev/facts/proxmox.md#high-availability).
  *
  * With `staysDisarmed`, HA is not armed after a success, because the next step needs it disarmed too and arms it.
  */
@@ -122,7 +122,7 @@ export async function tooOldToDisarm(
   return nodes.filter((_, index) => isOlder(versions[index] ?? "0")).map(({ name }) => name);
 }
 
-/** The command came with pve-ha-manager 5.1.3 (docs/facts/proxmox.md#versions). */
+/** The command came with pve-ha-manager 5.1.3 (docs/dev/facts/proxmox.md#versions). */
 function isOlder(version: string): boolean {
   const [major = 0, minor = 0] = version.split(".").map(Number);
   return major < 9 || (major === 9 && minor < 2);

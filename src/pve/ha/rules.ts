@@ -55,7 +55,7 @@ export function nodeAffinityOf(ha: HaConfig, id: string): NodeAffinity | undefin
   };
 }
 
-/** Whether a rule lists the nodes to stay off (docs/facts/proxmox.md#node-affinity). */
+/** Whether a rule lists the nodes to stay off (docs/dev/facts/proxmox.md#node-affinity). */
 export function avoidsNodes(rule: Section): boolean {
   return rule.type === "node-affinity" && setting(rule, "affinity") === "negative";
 }

@@ -1,7 +1,7 @@
 /**
  * After a node has been removed, HA's master may still expect a guest there although another node has it. The master
  * then fails to move that guest in every round, and does nothing for any other guest
- * (docs/facts/proxmox.md#high-availability).
+ * (docs/dev/facts/proxmox.md#high-availability).
  */
 
 import { formatGuests } from "../../format.ts";

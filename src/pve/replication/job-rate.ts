@@ -5,7 +5,7 @@
 
 import { type Section, type SectionEdit, setting } from "../files/section-file.ts";
 
-/** Proxmox accepts no rate limit below 1 MB/s (docs/facts/proxmox.md#migration-and-replication). */
+/** Proxmox accepts no rate limit below 1 MB/s (docs/dev/facts/proxmox.md#migration-and-replication). */
 export const MIN_LIMIT_MBIT = 8;
 
 /** It has no character that Proxmox would escape. Proxmox counts in MB/s. */

@@ -50,7 +50,7 @@ export function findJob(config: JobConfig, { guest, target }: ReplicaId): Replic
 
 /**
  * Reads a job whose guest is on `source`. A job reverses its direction when its guest arrives on its target
- * (docs/facts/zfs.md#a-lost-host).
+ * (docs/dev/facts/zfs.md#a-lost-host).
  */
 export function parseJob(section: Section, source: string | undefined): ReplicationJob {
   const known = parsedJobs.get(section) ?? new Map<string | undefined, ReplicationJob>();

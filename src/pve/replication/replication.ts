@@ -80,7 +80,7 @@ export interface Replication {
   ): Promise<boolean>;
   /**
    * Kills the receiving ends of the guests' jobs on a node. An import that still waits on a dead connection would roll
-   * its volume back when it gives up, even under a running guest (docs/facts/zfs.md#a-lost-host).
+   * its volume back when it gives up, even under a running guest (docs/dev/facts/zfs.md#a-lost-host).
    */
   endImports(node: Host, guests: readonly string[]): Promise<void>;
 }

@@ -1,5 +1,5 @@
 /**
- * Proxmox's calendar events, the format of every schedule (docs/facts/proxmox.md#calendar-events):
+ * Proxmox's calendar events, the format of every schedule (docs/dev/facts/proxmox.md#calendar-events):
  * [WEEKDAYS] [[YEAR-]MONTH-DAY] [[HOUR:]MINUTE[:SECOND]] [UTC], or a keyword such as "daily".
  */
 

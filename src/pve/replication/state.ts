@@ -11,7 +11,7 @@ import { isSameReplica, jobsOf, parseJob, type ReplicaId, type ReplicationJob } 
 import { graceMs, longestPauseMs } from "./schedule.ts";
 import { parseThinStates } from "./thin-state.ts";
 
-/** Where each node records the results of the jobs that it runs (docs/facts/proxmox.md#migration-and-replication). */
+/** Where each node records the results of the jobs that it runs (docs/dev/facts/proxmox.md#migration-and-replication). */
 export const REPLICATION_STATE = "/var/lib/pve-manager/pve-replication-state.json";
 
 /** The fields have Proxmox's names. `last_sync` is the start of the last good run in seconds since 1970, or 0. */
@@ -89,7 +89,7 @@ const runsIn = rememberLast((text: string) => {
   );
 }, 1);
 
-/** The runs that are under way on a node. One whose target has died can hang for hours (docs/facts/zfs.md#a-lost-host). */
+/** The runs that are under way on a node. One whose target has died can hang for hours (docs/dev/facts/zfs.md#a-lost-host). */
 export async function readRuns(node: Reader): Promise<ReplicaId[]> {
   const runs = runsIn((await node.text(REPLICATION_STATE)) ?? "");
   const processes = await Promise.all(runs.map(({ pid }) => identify(node, String(pid))));
@@ -217,7 +217,7 @@ export function untriedJobs(
 
 /**
  * A job's state has only the pipeline that failed. What ZFS said is in the log of its last run
- * (docs/facts/zfs.md#full-pools).
+ * (docs/dev/facts/zfs.md#full-pools).
  */
 export const SPACE_ERRORS_PROBE = {
   argv: ["grep", "-E", "-rso", `cannot (receive|create).*(${OUT_OF_SPACE.source})`, "/var/log/pve/replicate"],

@@ -85,7 +85,7 @@ export async function startRun(source: Host, job: string, cause: "due" | "now"):
       unit,
       description: `Replication job ${job} (tailmox)`,
       type: "exec",
-      // A killed LVM command can leave a guest's disk suspended (docs/facts/lvm-thin.md).
+      // A killed LVM command can leave a guest's disk suspended (docs/dev/facts/lvm-thin.md).
       properties: ["Environment=HOME=/root", "After=pve-cluster.service corosync.service", "SendSIGKILL=no"],
     }),
   );

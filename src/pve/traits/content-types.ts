@@ -1,4 +1,4 @@
-/** What a storage's content types allow (docs/facts/proxmox.md#content-types). */
+/** What a storage's content types allow (docs/dev/facts/proxmox.md#content-types). */
 
 import type { VolumeRole } from "./config-keys.ts";
 

@@ -1,4 +1,4 @@
-/** What the `lock` in a guest's configuration says about its disks (docs/facts/proxmox.md#locks). */
+/** What the `lock` in a guest's configuration says about its disks (docs/dev/facts/proxmox.md#locks). */
 
 /** Except for "incomplete", the task that holds a lock leaves whole disks if it dies. */
 export type LockKind = "hibernated" | "rewriting" | "snapshotting" | "locked" | "incomplete";

@@ -1,5 +1,5 @@
 /**
- * What each type of storage in /etc/pve/storage.cfg can do (docs/facts/proxmox.md#storage-types). A type that is not
+ * What each type of storage in /etc/pve/storage.cfg can do (docs/dev/facts/proxmox.md#storage-types). A type that is not
  * listed, such as a vendor's plugin, has no trait, so nothing is assumed about it.
  */
 
@@ -18,7 +18,7 @@ type StorageTrait =
   | "ceph"
   /** Proxmox can give a volume to another VMID. */
   | "renames"
-  /** tailmox renames its volumes during a join (docs/facts/proxmox.md#another-number). */
+  /** tailmox renames its volumes during a join (docs/dev/facts/proxmox.md#another-number). */
   | "renumbers"
   /** A migration can copy a raw volume to it. */
   | "importsRaw"
@@ -34,7 +34,7 @@ interface StorageType {
   readonly content: readonly Content[];
   /** The default ports of its server. */
   readonly ports?: readonly number[];
-  /** The values of settings without a line (docs/facts/proxmox.md#storage-defaults). */
+  /** The values of settings without a line (docs/dev/facts/proxmox.md#storage-defaults). */
   readonly defaults?: Readonly<Record<string, string>>;
 }
 

@@ -62,7 +62,7 @@ async function readOccasion(here: Reader, facts: ClusterFacts, node: string, dep
     last && [from, to].includes(node) ? last.archive : [],
   );
   const logs = (await here.list(BACKUP_LOGS)).filter((name) => /^(?:qemu|lxc)-\d+\.log$/.test(name));
-  // Each of these lines has the time of its backup (docs/facts/proxmox.md#backups).
+  // Each of these lines has the time of its backup (docs/dev/facts/proxmox.md#backups).
   const grep = [
     "grep",
     "-E",

@@ -1,4 +1,4 @@
-/** The files that vzdump writes into a directory (docs/facts/proxmox.md#making-a-backup). */
+/** The files that vzdump writes into a directory (docs/dev/facts/proxmox.md#making-a-backup). */
 
 import type { Reader } from "../../host/host.ts";
 import { declareReading } from "../../host/read-only.ts";

@@ -14,7 +14,7 @@ import sendScript from "./send-archive.sh" with { type: "text" };
 
 /**
  * The options of a backup job whose archives differ least. With more workers, a VM's blocks come in another order each
- * night. These and rsync's options below are measured in docs/evidence/README.md#backup-copies.
+ * night. These and rsync's options below are measured in docs/dev/evidence/README.md#backup-copies.
  */
 export const JOB_OPTIONS = { compress: "gzip", performance: "max-workers=1" };
 

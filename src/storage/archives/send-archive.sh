@@ -1,6 +1,6 @@
 # Usage: FILE OPTION...
 # Runs rsync with this script's input and output as its connection, so that tailmox can limit the rate. The first line of
-# the output is the command for the other end (docs/facts/hosts.md#rsync).
+# the output is the command for the other end (docs/dev/facts/hosts.md#rsync).
 set -eu
 file=$1
 shift

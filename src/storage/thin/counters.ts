@@ -1,4 +1,4 @@
-/** A pool counts its snapshots and its thin IDs in 24 bits, and never starts again (docs/facts/lvm-thin.md#counters). */
+/** A pool counts its snapshots and its thin IDs in 24 bits, and never starts again (docs/dev/facts/lvm-thin.md#counters). */
 
 import type { Reader } from "../../host/host.ts";
 import { lvPath, type ThinPool } from "./list.ts";

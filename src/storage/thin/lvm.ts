@@ -20,7 +20,7 @@ const FLAGS = { sealed: ["-pr", "-ky"], scratch: ["-prw", "-ky"], disk: ["-prw",
 
 /**
  * Takes snapshots back to back. They inherit no tags. After a power failure in this call, LVM may list a snapshot that
- * it only takes later, so one of a disk in use needs a provisional name (docs/facts/lvm-thin.md#power-failures).
+ * it only takes later, so one of a disk in use needs a provisional name (docs/dev/facts/lvm-thin.md#power-failures).
  */
 export function snapshotLvs(host: Host, snapshots: readonly NewSnapshot[]): Promise<void> {
   return change(host, snapshots.map(snapshotArgv));

@@ -1,5 +1,5 @@
 /**
- * The device of a volume has a name of at most 127 characters (docs/facts/lvm-thin.md#names). tailmox makes its names by
+ * The device of a volume has a name of at most 127 characters (docs/dev/facts/lvm-thin.md#names). tailmox makes its names by
  * adding to Proxmox's, which may then be too long. LVM gets a shortened one, and a tag has the whole. Only this directory
  * knows that, because the listing gives the whole name back.
  */

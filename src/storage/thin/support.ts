@@ -10,7 +10,7 @@ interface ThinObstacle {
   readonly fix: string;
 }
 
-/** Why thin snapshots are not safe on this host (docs/facts/lvm-thin.md#cve-2026-46107). */
+/** Why thin snapshots are not safe on this host (docs/dev/facts/lvm-thin.md#cve-2026-46107). */
 export async function thinObstacles(host: Reader): Promise<ThinObstacle[]> {
   const release = trim((await runOrThrow(host, ["uname", "-r"], commandFailed(host))).stdout);
   const isFixed = hasRefcountFix(release);

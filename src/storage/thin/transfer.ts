@@ -85,7 +85,7 @@ function chooseStart(
   const origin = base
     ? identified(to, there, { vg: pool.vg, name: base.onTarget }, base.identity)
     : findLv(there.lvs, { vg: pool.vg, name: similar ?? "" });
-  // A volume that is shrunk keeps the data beyond its end (docs/facts/lvm-thin.md#silently-wrong-copies).
+  // A volume that is shrunk keeps the data beyond its end (docs/dev/facts/lvm-thin.md#silently-wrong-copies).
   if (origin?.pool !== pool.name || origin.sizeBytes > lv.sizeBytes) return { on: EMPTY };
   const hasDelta = base && old?.pool === lv.pool && old.sizeBytes === origin.sizeBytes;
   return { on: hasDelta ? base.identity : UNKNOWN, origin };

@@ -12,7 +12,7 @@ const EMPTY_STREAM_BYTES = 624;
 
 /**
  * Whether a volume has anything that its snapshot `base` lacks. `written` alone does not tell, because ZFS rewrites a
- * dataset's header after a power failure or a rollback (docs/facts/zfs.md#writes-that-change-nothing). Only empty streams
+ * dataset's header after a power failure or a rollback (docs/dev/facts/zfs.md#writes-that-change-nothing). Only empty streams
  * prove that there is no more, so whatever is in no snapshot yet counts as a change. Throws if a stream fails.
  */
 export async function hasChangedData(

@@ -47,7 +47,7 @@ export function isUnchangedReplica(
 
 /**
  * The streams that bring the wanted snapshots to a replica, in order. They are compressed as on the disk, and use no
- * other flag, because Proxmox's streams must fit on top of them (docs/facts/zfs.md#what-proxmox-can-build-on).
+ * other flag, because Proxmox's streams must fit on top of them (docs/dev/facts/zfs.md#what-proxmox-can-build-on).
  */
 export function missingStreams(
   volume: Dataset,

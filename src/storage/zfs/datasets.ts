@@ -130,7 +130,7 @@ async function list(host: Reader, types: string, fields: string, names: readonly
 
 /**
  * Lists the snapshots, and the names of those that tailmox holds. One that is gone when its holds are read may only have
- * been renamed, by a replication run that fails at it (docs/facts/zfs.md#a-lost-host), so all are listed again.
+ * been renamed, by a replication run that fails at it (docs/dev/facts/zfs.md#a-lost-host), so all are listed again.
  */
 async function listWithHolds(host: Reader, names: readonly string[]) {
   for (let attempt = 1; ; attempt++) {
@@ -153,7 +153,7 @@ const MOST_LISTINGS = 10;
 
 /**
  * Whether this is an encrypted container's volume. Its replica accepts no further stream once it has been mounted, as
- * `zfs mount -a` would do (docs/facts/zfs.md#resuming).
+ * `zfs mount -a` would do (docs/dev/facts/zfs.md#resuming).
  */
 export function isChangedByMount(volume: Dataset | undefined): boolean {
   return volume?.key !== undefined && isFileSystem(volume.name);

@@ -1,4 +1,4 @@
-/** What snapshots cost together. The `used` of each leaves out what it shares with the next (docs/facts/zfs.md#what-snapshots-cost). */
+/** What snapshots cost together. The `used` of each leaves out what it shares with the next (docs/dev/facts/zfs.md#what-snapshots-cost). */
 
 import type { Reader } from "../../host/host.ts";
 import { unix } from "../../host/unix-text.ts";

@@ -1,5 +1,5 @@
 # Runs `zfs list` with these options, but only on the enabled ZFS storages, which pvestatd queries all day anyway.
-# Any other pool may be on disks that sleep (docs/facts/zfs.md#sleeping-disks).
+# Any other pool may be on disks that sleep (docs/dev/facts/zfs.md#sleeping-disks).
 use strict;
 my $config = "";
 if (open my $file, "<", "/etc/pve/storage.cfg") { $config = join "", <$file> }

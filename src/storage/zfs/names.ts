@@ -1,6 +1,6 @@
 /**
  * The names of snapshots. src/model/registry/zfs.ts says what each of ours is for. Proxmox builds on any snapshot whose
- * name begins with `__replicate_`, but a job deletes only those with its own ID (docs/facts/zfs.md#what-proxmox-can-build-on).
+ * name begins with `__replicate_`, but a job deletes only those with its own ID (docs/dev/facts/zfs.md#what-proxmox-can-build-on).
  */
 
 export const HOLD_TAG = "tailmox";
@@ -16,7 +16,7 @@ interface Named {
 
 /**
  * A barrier is a snapshot with our hold. No replication run can roll a volume back past it, so it protects whatever was
- * written before it. A run that fails at a barrier renames it (docs/facts/zfs.md#a-lost-host).
+ * written before it. A run that fails at a barrier renames it (docs/dev/facts/zfs.md#a-lost-host).
  */
 export function isBarrier({ name, isHeld }: Named & { readonly isHeld: boolean }): boolean {
   return name.startsWith(BARRIER_PREFIX) || (isHeld && name.startsWith("recv-"));

@@ -6,7 +6,7 @@ import { unix } from "../../host/unix-text.ts";
 import { type PoolSpace, SNAPSHOT_BYTES } from "../pool.ts";
 import { parseVolume } from "../volume-names.ts";
 
-/** A listing of all datasets silently leaves out a suspended pool (docs/facts/zfs.md#suspended-pools), but this shows it. */
+/** A listing of all datasets silently leaves out a suspended pool (docs/dev/facts/zfs.md#suspended-pools), but this shows it. */
 export const HEALTH_PROBE = {
   argv: ["zpool", "list", "-H", "-o", "name,health"],
   seconds: 6,
@@ -18,7 +18,7 @@ export function parseUnhealthyPools(text: string): Map<string, string> {
   return new Map([...rows].map(([, name = "", state = ""]) => [name, state.toLowerCase()]));
 }
 
-/** How full the pools are (docs/facts/zfs.md#full-pools). */
+/** How full the pools are (docs/dev/facts/zfs.md#full-pools). */
 export const SPACE_PROBE = {
   argv: ["zfs", "list", "-Hp", "-t", "filesystem,volume", "-o", "name,used,available"],
   seconds: 6,

@@ -71,7 +71,7 @@ export interface Zfs {
   send(stream: Pick<Stream, "args">, signal?: AbortSignal): AsyncIterable<Uint8Array>;
   /** Receives a stream resumably, without mounting the dataset and without overwriting anything in it. */
   receive(dataset: string, input: AsyncIterable<Uint8Array>, options: ReceiveOptions): Promise<void>;
-  /** Ends a `zfs recv` that still waits on a dead connection, which would block the next (docs/facts/zfs.md#resuming). */
+  /** Ends a `zfs recv` that still waits on a dead connection, which would block the next (docs/dev/facts/zfs.md#resuming). */
   endReceiver(dataset: string): Promise<void>;
   /** Discards the partly received stream of a dataset, if it has one. If that was its first stream, the dataset goes. */
   discardPartial(dataset: Dataset | undefined): Promise<void>;

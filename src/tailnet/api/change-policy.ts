@@ -69,7 +69,7 @@ export async function applyPolicy(
 
 /**
  * Only the server knows whether it can run the tests, for example while no device has the tag
- * (docs/facts/tailscale.md#policy-tests). The cluster works without them, so they never stand in the way of its rules.
+ * (docs/dev/facts/tailscale.md#policy-tests). The cluster works without them, so they never stand in the way of its rules.
  */
 async function editFor(plane: ControlPlane, text: string, options: ApplyOptions, { note }: PolicyDialog) {
   const how = { ...options, dialect: plane.kind, hasGrants: plane.hasGrants, isOauth: plane.isOauth };

@@ -163,7 +163,7 @@ function obstacleOf(service: string, device: Device, offer: ServiceHost | undefi
     return `it is not approved. Approve it in the admin console, or approve all nodes with tailmox tailnet policy apply --service ${service}`;
   }
   // tailscaled sometimes misses an approval that comes after it has advertised the Service
-  // (docs/facts/tailscale.md#services).
+  // (docs/dev/facts/tailscale.md#services).
   if (offer.configured !== "ready")
     return `it is not ready (${offer.configured}). On that node, run: tailscale serve clear ${service}; ${serve}`;
   return undefined;

@@ -18,7 +18,7 @@ const NEVER_EXPIRES = new Map([
 ]);
 
 /**
- * Implements the control plane with Headscale's API v1 of 0.28 and later. Sources: docs/facts/tailscale.md#headscale,
+ * Implements the control plane with Headscale's API v1 of 0.28 and later. Sources: docs/dev/facts/tailscale.md#headscale,
  * and Headscale's API definition.
  */
 export function headscaleControl(api: Api, { release, hasGrants }: HeadscaleVersion): ControlPlane {

@@ -46,7 +46,7 @@ export interface ApiOptions {
 /**
  * Opens the API of a control server. After a 429, it waits for as long as Retry-After says, at most twice and no longer
  * than MAX_WAIT_MS. After a 5xx or a broken connection, it repeats only requests that cannot take effect twice
- * (docs/facts/tailscale.md#control-api). Throws E_API_PLAIN if the credential would be sent unencrypted.
+ * (docs/dev/facts/tailscale.md#control-api). Throws E_API_PLAIN if the credential would be sent unencrypted.
  */
 export function openApi(url: string, credential: Credential, options: ApiOptions = {}): Api {
   // Tailscale's documentation gives the URL with the API version at its end.
@@ -214,8 +214,8 @@ function busy(base: string, waitMs: number): UserError {
 
 /**
  * The body of a control server's refusal. `data` names the policy tests that failed
- * (docs/facts/tailscale.md#control-api). Headscale gives its reason in `message`, and since 0.30 in `detail` and
- * `errors` (docs/facts/tailscale.md#headscale).
+ * (docs/dev/facts/tailscale.md#control-api). Headscale gives its reason in `message`, and since 0.30 in `detail` and
+ * `errors` (docs/dev/facts/tailscale.md#headscale).
  */
 const failureJson = z.object({
   message: z.string().default(""),

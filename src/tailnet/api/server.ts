@@ -11,7 +11,7 @@ export interface ControlPlane {
   policy(): Promise<StoredPolicy>;
   /**
    * Returns why the policy must not be written through the API, or undefined if it may
-   * (docs/facts/tailscale.md#policy-by-api).
+   * (docs/dev/facts/tailscale.md#policy-by-api).
    */
   policyObjection(text: string): Promise<string | undefined>;
   /**

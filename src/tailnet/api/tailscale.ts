@@ -4,7 +4,7 @@ import { line, parseJson } from "../../host/json.ts";
 import { type Api, formatRefusal, warningsOnly, withJson } from "./http.ts";
 import type { ControlPlane, Device, Service, ServiceHost } from "./server.ts";
 
-/** Implements the control plane with Tailscale's API v2. Source: docs/facts/tailscale.md#control-api. */
+/** Implements the control plane with Tailscale's API v2. Source: docs/dev/facts/tailscale.md#control-api. */
 export function hostedControl(api: Api): ControlPlane {
   return {
     kind: "hosted",
@@ -39,7 +39,7 @@ export function hostedControl(api: Api): ControlPlane {
     async validatePolicy(text) {
       const path = `${TAILNET}/acl/validate`;
       const answer = await api.request({ ...hujson(text), path, expect: [400] });
-      // A policy that fails validation also gets a 200, so the body decides (docs/facts/tailscale.md#policy-by-api).
+      // A policy that fails validation also gets a 200, so the body decides (docs/dev/facts/tailscale.md#policy-by-api).
       const warnings = answer.status === 400 ? undefined : warningsOnly(answer.text);
       if (!warnings) throw policyRefused(answer.text);
       return warnings;
@@ -200,7 +200,7 @@ function device(raw: z.infer<typeof deviceJson>): Device {
   };
 }
 
-/** The year 1 means "never" (docs/facts/tailscale.md#status). */
+/** The year 1 means "never" (docs/dev/facts/tailscale.md#status). */
 function isTime(text: string | null | undefined): text is string {
   return typeof text === "string" && text !== "" && !text.startsWith("0001-");
 }
@@ -222,7 +222,7 @@ const hostStateJson = z.object({
   configured: z.string().default("unknown"),
 });
 
-/** The API and its published schema use different names for the ID (docs/facts/tailscale.md#services). */
+/** The API and its published schema use different names for the ID (docs/dev/facts/tailscale.md#services). */
 const hostJson = z.union([
   hostStateJson.extend({ nodeId: z.string() }),
   hostStateJson.extend({ stableNodeID: z.string() }),

@@ -5,7 +5,7 @@ import type { Prefs, TailnetFacts, TailnetNode, TailnetStatus } from "./tailnet.
 
 /**
  * Throws if Tailscale's state on this host is unsuitable for a cluster. Source:
- * docs/facts/tailscale.md#settings-that-hurt.
+ * docs/dev/facts/tailscale.md#settings-that-hurt.
  */
 export function assertFit(facts: TailnetFacts, wanted: { tag: string; loginServer: string | undefined }) {
   const tailnet = assertConnected(facts, wanted.loginServer);
@@ -104,7 +104,7 @@ function headscaleId({ id }: TailnetNode): string {
   return /^\d+$/.test(id) ? id : "ID";
 }
 
-/** Source: docs/facts/tailscale.md#tags-and-keys. */
+/** Source: docs/dev/facts/tailscale.md#tags-and-keys. */
 const LOSES_ACCESS =
   "A tag takes the host away from your user, so rules for your own devices stop applying to it, including the default " +
   "rule for Tailscale SSH. If the tailnet is your only way in, first follow " +

@@ -13,8 +13,8 @@ export type LoginAnswer =
 export type WaitingFor = "login" | "approval" | "control server";
 
 /**
- * Distinguishes the ways in which a login fails. Sources: docs/facts/tailscale.md#login,
- * docs/facts/tailscale.md#tags-and-keys.
+ * Distinguishes the ways in which a login fails. Sources: docs/dev/facts/tailscale.md#login,
+ * docs/dev/facts/tailscale.md#tags-and-keys.
  */
 export function readLoginAnswer(exitCode: number | null, stderr: string): LoginAnswer {
   const message = stderr.trim();
@@ -29,7 +29,7 @@ export function readLoginAnswer(exitCode: number | null, stderr: string): LoginA
 
 /**
  * Returns why an auth key must not be used, or undefined if it may. By default, an OAuth secret creates an ephemeral
- * device, which is deleted from the tailnet whenever the host is off (docs/facts/tailscale.md#tags-and-keys).
+ * device, which is deleted from the tailnet whenever the host is off (docs/dev/facts/tailscale.md#tags-and-keys).
  */
 export function keyObjection(key: string, loginServer: string | undefined): string | undefined {
   if (key === "") return "the key is empty";
@@ -48,7 +48,7 @@ export function keyObjection(key: string, loginServer: string | undefined): stri
 /**
  * `tailscale up` refuses unless its flags repeat all existing settings, and prints the complete command. This returns
  * the flags of that command that were not `given`, or none if it refused for another reason. Source:
- * docs/facts/tailscale.md#all-settings-or-none.
+ * docs/dev/facts/tailscale.md#all-settings-or-none.
  */
 export function unmentionedFlags(stderr: string, given: readonly string[]): string[] {
   if (!stderr.includes("requires mentioning all")) return [];
@@ -85,7 +85,7 @@ function splitArguments(line: string): string[] {
   );
 }
 
-/** The files that configure Tailscale's package repository. Source: docs/facts/tailscale.md#installation. */
+/** The files that configure Tailscale's package repository. Source: docs/dev/facts/tailscale.md#installation. */
 export const KEYRING_PATH = "/usr/share/keyrings/tailscale-archive-keyring.gpg";
 export const LIST_PATH = "/etc/apt/sources.list.d/tailscale.list";
 
@@ -126,7 +126,7 @@ function failed(url: string, likely: string, cause?: unknown): UserError {
   });
 }
 
-/** Otherwise the login never finishes. This keeps the host's address, unlike deleting its device (docs/facts/tailscale.md#headscale). */
+/** Otherwise the login never finishes. This keeps the host's address, unlike deleting its device (docs/dev/facts/tailscale.md#headscale). */
 export const AFTER_HEADSCALE_LOGOUT =
   "Headscale lets a tagged host log in again only after you have run this on its server, with the host's ID from " +
   "headscale nodes list: headscale nodes expire --disable -i ID";

@@ -1,4 +1,4 @@
-/** Finds the hosts on which bulk transfers are reported to go wrong (docs/facts/tailscale.md#kernel-70). */
+/** Finds the hosts on which bulk transfers are reported to go wrong (docs/dev/facts/tailscale.md#kernel-70). */
 
 import { z } from "zod";
 import type { Reader } from "../../host/host.ts";

@@ -14,7 +14,7 @@ interface Pong {
  */
 export async function wakePath(reader: Reader, address: string, count: number): Promise<readonly Pong[]> {
   const argv = ["tailscale", "ping", "-c", String(count), "--timeout=2s", address] as const;
-  // A relayed path prints pongs and exits with 1, so the exit status is ignored (docs/facts/tailscale.md#ping).
+  // A relayed path prints pongs and exits with 1, so the exit status is ignored (docs/dev/facts/tailscale.md#ping).
   const result = await reader.run(argv, { timeoutMs: count * 3_000 + 2_000 });
   return parsePongs(result.stdout);
 }
@@ -29,7 +29,7 @@ export async function wakeTunnel(reader: Reader, address: string): Promise<void>
   await reader.run(argv, { timeoutMs: 9_000 });
 }
 
-/** Parses the output of `tailscale ping`. Source: docs/facts/tailscale.md#ping. */
+/** Parses the output of `tailscale ping`. Source: docs/dev/facts/tailscale.md#ping. */
 export function parsePongs(text: string): Pong[] {
   return [...text.matchAll(unix(/^pong from .* via (\S+) in (\S{1,30})$/gm))].flatMap(
     ([, via = "", took = ""]) => {

@@ -16,7 +16,7 @@ export const WEB_TARGET = "https+insecure://127.0.0.1:8006";
 
 /**
  * Parses `tailscale serve status --json`, and returns undefined for any other text. Source:
- * docs/facts/tailscale.md#serve.
+ * docs/dev/facts/tailscale.md#serve.
  */
 export function readPort443(text: string, dnsName: string): Port443 | undefined {
   const parsed = serveJson.safeParse(parseJson(text));
@@ -41,7 +41,7 @@ export function readPort443(text: string, dnsName: string): Port443 | undefined 
     return { kind: "foreign", message: `tailscale serve already serves ${what} at ${path}` };
   }
   // Handlers are stored by name and port, so those of the old name remain after a rename
-  // (docs/facts/tailscale.md#serve).
+  // (docs/dev/facts/tailscale.md#serve).
   return handlers["/"] ? { kind: "web page" } : { kind: "free" };
 }
 
@@ -106,7 +106,7 @@ export interface ServiceName {
   readonly dnsName: string;
 }
 
-/** Derives a Service's DNS name from that of a host in the same tailnet. Source: docs/facts/tailscale.md#services. */
+/** Derives a Service's DNS name from that of a host in the same tailnet. Source: docs/dev/facts/tailscale.md#services. */
 export function serviceNameBeside(service: string, hostDnsName: string): ServiceName {
   const suffix = hostDnsName.slice(hostDnsName.indexOf("."));
   return { service, dnsName: `${service.replace(/^svc:/, "")}${suffix}` };

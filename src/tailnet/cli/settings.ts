@@ -16,7 +16,7 @@ export function offCommand(setting: Named): string {
 
 /**
  * Disables one setting of an existing login. `tailscale set` changes nothing else
- * (docs/facts/tailscale.md#command-line).
+ * (docs/dev/facts/tailscale.md#command-line).
  */
 export function changeSetting(setting: HurtfulSetting, { mayLoseSsh }: { mayLoseSsh: boolean }): Step {
   const { name, why } = setting;

@@ -7,7 +7,7 @@ import { isMissing } from "../../host/run.ts";
 
 export const DEFAULT_TAG = "tag:tailmox";
 
-/** How packets travel to a peer. It is unknown if there has been no recent traffic (docs/facts/tailscale.md#status). */
+/** How packets travel to a peer. It is unknown if there has been no recent traffic (docs/dev/facts/tailscale.md#status). */
 export type Path =
   | { readonly kind: "direct" | "peer relay"; readonly via: string }
   | { readonly kind: "DERP"; readonly region: string }
@@ -49,7 +49,7 @@ export interface TailnetStatus {
   readonly endpoints?: readonly string[];
   /**
    * The names for which this host can get a certificate. There are none if the tailnet has HTTPS disabled
-   * (docs/facts/tailscale.md#status).
+   * (docs/dev/facts/tailscale.md#status).
    */
   readonly certifiable: readonly string[];
   /** What the control server grants this host, by name. */
@@ -69,7 +69,7 @@ export interface NewerVersion {
 }
 
 /**
- * Parses `tailscale status --json`, and returns undefined for any other text. Source: docs/facts/tailscale.md#status.
+ * Parses `tailscale status --json`, and returns undefined for any other text. Source: docs/dev/facts/tailscale.md#status.
  */
 export function parseStatus(text: string): TailnetStatus | undefined {
   const parsed = statusJson.safeParse(parseJson(text));
@@ -242,7 +242,7 @@ export async function readTailnet(reader: Reader): Promise<TailnetFacts> {
   ]);
   if (isMissing(status)) return { kind: "not installed" };
   // It also exits with 0 when logged out or stopped, so any other status means that tailscaled did not answer
-  // (docs/facts/tailscale.md#status).
+  // (docs/dev/facts/tailscale.md#status).
   if (status.exitCode !== 0) return { kind: "daemon down", message: status.stderr.trim() };
   const parsed = parseStatus(status.stdout);
   const parsedPrefs = parsePrefs(prefs.stdout);
@@ -274,7 +274,7 @@ export function parsePrefs(text: string): Prefs | undefined {
 }
 
 /**
- * Mode 0 is off, and mode 1 installs the rules without using them (docs/facts/tailscale.md#status;
+ * Mode 0 is off, and mode 1 installs the rules without using them (docs/dev/facts/tailscale.md#status;
  * preftype.NetfilterMode).
  */
 const NETFILTER_ON = 2;
@@ -303,7 +303,7 @@ export interface HurtfulSetting {
 
 /**
  * Returns the harmful settings that are on. An existing login keeps them unless the user agrees to a change. Source:
- * docs/facts/tailscale.md#settings-that-hurt.
+ * docs/dev/facts/tailscale.md#settings-that-hurt.
  */
 export function hurtfulSettings(prefs: Prefs): HurtfulSetting[] {
   const settings = [

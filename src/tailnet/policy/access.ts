@@ -33,7 +33,7 @@ export interface Match {
 /**
  * Returns whether one device may initiate this traffic to another. Rules can only allow, so the default is "no". The
  * packet filter lets pings through if a rule for any protocol lets the source reach the destination
- * (docs/facts/tailscale.md#policy-file).
+ * (docs/dev/facts/tailscale.md#policy-file).
  */
 export function accessOf(policy: Policy, from: Device, to: Device, traffic: Traffic): Access {
   return accessBy(policy, matchesOf(policy, from, to), traffic);
@@ -41,7 +41,7 @@ export function accessOf(policy: Policy, from: Device, to: Device, traffic: Traf
 
 /** Like `accessOf`, for a pair of devices whose matches are already known. */
 export function accessBy(policy: Policy, matches: readonly Match[], traffic: Traffic): Access {
-  // A policy without a section for rules allows everything (docs/facts/tailscale.md#policy-file).
+  // A policy without a section for rules allows everything (docs/dev/facts/tailscale.md#policy-file).
   if (!policy.hasRules) return { answer: "yes", by: [] };
   const { protocol, port } = traffic;
   const by = matches.filter(({ grant }) => allowsAny(grant, protocol, { first: port, last: port }));
@@ -112,7 +112,7 @@ export function targetFits(
   return fits(policy, selector, to);
 }
 
-/** Reports differ on whether "*" includes Services (docs/facts/tailscale.md#services). */
+/** Reports differ on whether "*" includes Services (docs/dev/facts/tailscale.md#services). */
 function serviceFits(selector: PolicyTerm["selector"], service: string): Answer {
   if (selector.kind === "service") return selector.name === service ? "yes" : "no";
   return selector.kind === "everybody" ? "maybe" : "no";
@@ -151,7 +151,7 @@ function fits(policy: Policy, selector: PolicyTerm["selector"], device: Device):
   }
 }
 
-/** A tagged device belongs to its tags and to no user (docs/facts/tailscale.md#tags-and-keys). */
+/** A tagged device belongs to its tags and to no user (docs/dev/facts/tailscale.md#tags-and-keys). */
 function userFits(name: string, { tags, user, is = [] }: Device): Answer {
   if (tags.length > 0) return "no";
   if (is.includes(name)) return "yes";

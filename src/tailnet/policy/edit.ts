@@ -49,7 +49,7 @@ export function editPolicy(text: string, options: EditOptions): PolicyEdit {
 
 /**
  * An OAuth client can assign only all of its tags at once, or tags that they own. If each tag owns itself, a client
- * with both can assign either, and no tag leads to the access of another (docs/facts/tailscale.md#control-api).
+ * with both can assign either, and no tag leads to the access of another (docs/dev/facts/tailscale.md#control-api).
  */
 function addSelfOwnership(text: string, { features: { tag, qdevice }, isOauth }: EditOptions): PolicyEdit {
   if (!isOauth || !qdevice?.startsWith("tag:")) return { text, added: [] };
@@ -113,7 +113,7 @@ function addRules(text: string, { features, dialect, style: asked, hasGrants }: 
   };
 }
 
-/** Clients before 1.98 ignore it (docs/facts/tailscale.md). */
+/** Clients before 1.98 ignore it (docs/dev/facts/tailscale.md). */
 const CACHE = "cache-network-maps";
 
 function cacheEntry(tag: string): Entry {

@@ -49,8 +49,8 @@ export interface Need {
 }
 
 /**
- * Returns the ports that a cluster with these features needs. Sources: docs/facts/proxmox.md#ports-and-services,
- * docs/facts/tailscale.md#policy-file.
+ * Returns the ports that a cluster with these features needs. Sources: docs/dev/facts/proxmox.md#ports-and-services,
+ * docs/dev/facts/tailscale.md#policy-file.
  */
 export function needsOf(features: Features): readonly Need[] {
   const { admins, sshAdmins, migration, console, qdevice, service, guests } = features;
@@ -112,7 +112,7 @@ function guestNeeds({ subnets, users }: GuestAccess): Need[] {
     const open = { ...to, from: "users", ...tcp(1, 65_535), why: "guests that run at another site" } as const;
     return [
       ...(users.length > 0 ? [open, { ...open, protocol: "udp" as const }] : []),
-      // Headscale hides a route from a device that may not reach it (docs/facts/guest-network.md#policy-and-routes).
+      // Headscale hides a route from a device that may not reach it (docs/dev/facts/guest-network.md#policy-and-routes).
       { ...to, from: "members", ...PING, why: "lets the nodes see which routes are active" },
     ];
   });

@@ -1,6 +1,6 @@
 /**
  * Checks the policy for the guest network without credentials. A node never sees the policy, but only the rules for
- * packets to its own addresses and routes (docs/facts/guest-network.md#policy-and-routes).
+ * packets to its own addresses and routes (docs/dev/facts/guest-network.md#policy-and-routes).
  */
 
 import { isIPv4 } from "node:net";

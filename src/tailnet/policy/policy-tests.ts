@@ -1,4 +1,4 @@
-/** Runs the `tests` section of a policy as Tailscale's hosted service does (docs/facts/tailscale.md#policy-tests). */
+/** Runs the `tests` section of a policy as Tailscale's hosted service does (docs/dev/facts/tailscale.md#policy-tests). */
 
 import { parsePrefix } from "../../ip.ts";
 import { accessOf, type Device, deviceNamed, type Match, type Traffic } from "./access.ts";

@@ -6,7 +6,7 @@ import type { Dialect } from "./text.ts";
 
 /**
  * Returns the minimal policy for a cluster with these features, as HuJSON with comments. Each construct has its evidence
- * in docs/facts/tailscale.md#what-tailmox-writes-into-a-policy.
+ * in docs/dev/facts/tailscale.md#what-tailmox-writes-into-a-policy.
  */
 export function printPolicy(features: Features, style: Style, dialect: Dialect): string {
   const { owners, approvers } = partsFor(features, dialect);
@@ -119,7 +119,7 @@ function rulesIn(style: Style, needs: readonly Need[], features: Features): read
   });
 }
 
-/** Returns policy tests that the needs are met (docs/facts/tailscale.md#policy-tests). */
+/** Returns policy tests that the needs are met (docs/dev/facts/tailscale.md#policy-tests). */
 export function testsFor(needs: readonly Need[], features: Features): readonly Entry[] {
   const { tag } = features;
   const accept = (from: string, protocol: string, targets: readonly string[]): Entry[] =>

@@ -172,7 +172,7 @@ function checkSelf(
 }
 
 /**
- * Where each autogroup is allowed. Sources: the checks of Headscale 0.29, docs/facts/tailscale.md#headscale, and
+ * Where each autogroup is allowed. Sources: the checks of Headscale 0.29, docs/dev/facts/tailscale.md#headscale, and
  * Tailscale's list of autogroups.
  */
 const HEADSCALE_AUTOGROUPS: Readonly<Record<string, readonly Side[]>> = {

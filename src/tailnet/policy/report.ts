@@ -79,7 +79,7 @@ export function reportOn(policy: Policy, features: Features, members: readonly D
   };
 }
 
-/** An approver of a subnet may also advertise any part of it (docs/facts/guest-network.md#policy-and-routes). */
+/** An approver of a subnet may also advertise any part of it (docs/dev/facts/guest-network.md#policy-and-routes). */
 export function unapprovedSubnets({ routeApprovers }: Policy, { guests, tag }: Features): string[] {
   const approved = [...routeApprovers].flatMap(([route, who]) => (who.includes(tag) ? route : []));
   return (guests?.subnets ?? []).filter((subnet) => !approved.some((route) => contains(route, subnet)));
@@ -253,7 +253,7 @@ function judge(source: PolicyTerm, grant: Grant, features: Features, needs: read
 
 /**
  * Returns whether a rule allows only what the needs ask for. Every rule also allows pings
- * (docs/facts/tailscale.md#policy-file).
+ * (docs/dev/facts/tailscale.md#policy-file).
  */
 function isWithin({ protocols, ports }: Grant, needs: readonly Pick<Need, "protocol" | "ports">[]): boolean {
   return protocols.every((protocol) => {

@@ -247,7 +247,7 @@ export function protocolNumber(name: string): number | undefined {
   return Number(name) <= 255 ? Number(name) : undefined;
 }
 
-/** A rule without a protocol covers TCP, UDP, ICMP and ICMPv6 (docs/facts/tailscale.md#policy-file). */
+/** A rule without a protocol covers TCP, UDP, ICMP and ICMPv6 (docs/dev/facts/tailscale.md#policy-file). */
 const DEFAULT_PROTOCOLS: readonly number[] = [6, 17, 1, 58];
 
 /** Only TCP, UDP and SCTP have ports. */

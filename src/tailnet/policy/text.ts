@@ -13,7 +13,7 @@ export interface PolicyText {
 }
 
 /**
- * Parses HuJSON, which is JSON with comments and trailing commas (docs/facts/tailscale.md#policy-file). Throws
+ * Parses HuJSON, which is JSON with comments and trailing commas (docs/dev/facts/tailscale.md#policy-file). Throws
  * E_POLICY_SYNTAX with the line and column of the first mistake.
  */
 export function parsePolicyText(text: string): PolicyText {
@@ -136,5 +136,5 @@ export interface Problem {
 /** Adds a problem at a node of the file. The default severity is "refused". */
 export type Note = (node: Node, message: string, severity?: Problem["severity"]) => void;
 
-/** The two control servers support different parts of the policy syntax (docs/facts/tailscale.md#headscale). */
+/** The two control servers support different parts of the policy syntax (docs/dev/facts/tailscale.md#headscale). */
 export type Dialect = "hosted" | "headscale";

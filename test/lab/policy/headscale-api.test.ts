@@ -127,7 +127,7 @@ describeLab("the commands for the tailnet, against a real headscale", () => {
       exitCode: 0,
     });
     await tailscale(plan, fresh, ["logout"]);
-    // headscale lets a machine that it knows back in without looking at its key (docs/facts/tailscale.md#headscale),
+    // headscale lets a machine that it knows back in without looking at its key (docs/dev/facts/tailscale.md#headscale),
     // and takes it for online for a while.
     const risk = ["--accept-risk", "online", "--yes", ...login(), ...log()];
     const pruned = await tailmox("tailnet", "devices", "prune", "fresh", ...risk);

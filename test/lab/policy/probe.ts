@@ -6,7 +6,7 @@ import type { Probe } from "./tailnet.ts";
 const SILENCE_MS = 1_300;
 
 // Runs in the namespace of a device. Refused means that the packet filter let it through to a host without a
-// listener, silence that it did not (docs/facts/tailscale.md#policy-file).
+// listener, silence that it did not (docs/dev/facts/tailscale.md#policy-file).
 const probes: readonly Probe[] = JSON.parse(await Bun.stdin.text());
 console.log(JSON.stringify(await Promise.all(probes.map(passes))));
 process.exit();

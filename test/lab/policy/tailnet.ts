@@ -74,7 +74,7 @@ export function hostOf(plan: LabPlan, name: string): HostPlan {
   return host;
 }
 
-/** A tailscaled in the host's namespace (docs/facts/tailscale.md#several-on-one-machine). */
+/** A tailscaled in the host's namespace (docs/dev/facts/tailscale.md#several-on-one-machine). */
 export async function startTailscaled(plan: LabPlan, host: HostPlan): Promise<void> {
   const { tailscaled } = await ensurePrograms(["tailscaled"]);
   const state = join(plan.dir, "tailscale", host.name);

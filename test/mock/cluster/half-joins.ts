@@ -10,7 +10,7 @@ export function halfJoins({ plan, pve1, pve3, fingerprint }: ClusterStory): void
     pve3.sh(
       `echo ${pve1.password} | timeout --preserve-status -s INT ${seconds} pvecm add ${pve1.address} --link0 ${pve3.address} --fingerprint ${fingerprint()}`,
     );
-  /** docs/facts/proxmox.md#a-failed-join, and the member forgets it. */
+  /** docs/dev/facts/proxmox.md#a-failed-join, and the member forgets it. */
   const restoreThird = async () => {
     await pve3.sh(`systemctl stop pve-cluster corosync
       rm -rf /etc/corosync/* /var/lib/corosync/* /var/lib/pve-cluster/config.db*

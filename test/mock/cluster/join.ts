@@ -21,7 +21,7 @@ export function joinByPassword({ pve1, pve2, fingerprint, join }: ClusterStory):
       "20",
     );
     expect({ stderr, exitCode }).toEqual({ stderr: "", exitCode: 0 });
-    // Quorum that is there at the first look is not waited for, and then not spoken of (docs/facts/proxmox.md#join).
+    // Quorum that is there at the first look is not waited for, and then not spoken of (docs/dev/facts/proxmox.md#join).
     expect(
       stdout.replace(/config-\d+/, "config-EPOCH").replace("waiting for quorum...OK\n", ""),
     ).toBe(`Establishing API connection with host '${pve1.address}'

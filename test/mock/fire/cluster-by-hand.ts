@@ -5,7 +5,7 @@ import type { HostPlan, LabPlan } from "../../../lab/plan.ts";
 
 /**
  * Makes one cluster of all hosts of a lab without Proxmox's tools: corosync's files on each, and a database
- * that is made again from them (docs/facts/proxmox.md#cluster-file-system, start-up import). Corosync runs over the
+ * that is made again from them (docs/dev/facts/proxmox.md#cluster-file-system, start-up import). Corosync runs over the
  * lab's internet, or over the addresses given for the hosts.
  */
 export async function clusterByHand(

@@ -67,7 +67,7 @@ export async function underFire(plan: LabPlan, options: FireOptions): Promise<Fi
   const seconds = Math.round((Date.now() - began) / 1000);
   await Promise.all(plan.hosts.map((host) => must(plan, host, STOP)));
   for (const [name, programs] of running) await within(programs, `a writer on ${name}`);
-  // Names may be believed in for a second by a kernel (docs/facts/proxmox.md#delays-and-stale-names).
+  // Names may be believed in for a second by a kernel (docs/dev/facts/proxmox.md#delays-and-stale-names).
   await Bun.sleep(1_500);
   const counts: Partial<Record<FaultKind, number>> = {};
   for (const { kind } of faults) counts[kind] = (counts[kind] ?? 0) + 1;
@@ -84,7 +84,7 @@ export async function underFire(plan: LabPlan, options: FireOptions): Promise<Fi
 const CALM_MS = 3_000;
 /** Shorter than the token's timeout: no change of membership. */
 const BLINK_MS = 1_500;
-/** Long enough for a membership without the victims (2.2 x token + 15 rotations, docs/facts/corosync.md#outages). */
+/** Long enough for a membership without the victims (2.2 x token + 15 rotations, docs/dev/facts/corosync.md#outages). */
 const AWAY_MS = 13_000;
 /** A member that is not back by then hangs. */
 const RETURN_MS = 90_000;

@@ -141,7 +141,7 @@ function snapshot({ node, path, config }: Guest): void {
 
 /**
  * `qm rollback --start 1` to the newest snapshot, unless the guest had other disks then
- * (docs/facts/proxmox.md#a-configuration-that-is-newer-than-its-replica).
+ * (docs/dev/facts/proxmox.md#a-configuration-that-is-newer-than-its-replica).
  */
 function rollBack({ node, id, path, config }: Guest, { invariants }: Setup): void {
   const [current = "", ...sections] = config.split("\n[");
@@ -180,7 +180,7 @@ function rollBackOnThin(node: SimNode, paths: readonly string[], name: string): 
   return true;
 }
 
-/** `qm stop` and `qm destroy --purge` (docs/facts/zfs.md#deleting-a-guest). */
+/** `qm stop` and `qm destroy --purge` (docs/dev/facts/zfs.md#deleting-a-guest). */
 async function destroy({ node, id, path, config }: Guest, { invariants }: Setup): Promise<void> {
   invariants.writes.giveUp(node.running.get(id)?.flatMap(({ data }) => data) ?? []);
   invariants.givenUp.add(id);

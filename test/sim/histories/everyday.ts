@@ -115,7 +115,7 @@ const ACTIONS: Record<Everyday, (owner: Owner) => Promise<unknown>> = {
         "--storage",
         localStorageOf(node),
       );
-      // docs/guest-network.md asks for this.
+      // docs/howto/guest-network.md asks for this.
       if (setup.network) await setup.sim.wait(70_000);
       // The other side may have failed the guest over meanwhile.
       if (isChosen && choices.isKnownTo(id, node)) choices.announce(id, "backup", [node]);

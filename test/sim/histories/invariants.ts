@@ -103,7 +103,7 @@ export class Invariants {
     );
   }
 
-  /** docs/zfs.md names this limit: without a failover, only a snapshot keeps the next run from rolling a volume back. */
+  /** docs/howto/zfs.md names this limit: without a failover, only a snapshot keeps the next run from rolling a volume back. */
   private excuseFullPools(): void {
     for (const node of this.sim.nodes.filter(({ files }) => files.has(HOLD_ERRORS)))
       for (const id of this.movedByProxmox)

@@ -145,7 +145,7 @@ async function rollBackRoot({ sim }: Setup, node: SimNode): Promise<void> {
   node.boot();
 }
 
-/** docs/recovery.md#restore-all-of-etcpve */
+/** docs/trouble/recovery.md#restore-all-of-etcpve */
 async function restoreDatabase({ sim, ids, invariants }: Setup, node: SimNode): Promise<void> {
   const { ring } = node;
   const restored = roots.get(node)?.db.clone();

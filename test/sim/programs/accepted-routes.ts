@@ -1,6 +1,6 @@
 import type { Program, SimNode } from "../world.ts";
 
-/* A node with accept-routes, and the routing rules that its owner adds (docs/facts/tailscale.md#settings-that-hurt). */
+/* A node with accept-routes, and the routing rules that its owner adds (docs/dev/facts/tailscale.md#settings-that-hurt). */
 
 const nodes = new WeakMap<SimNode, { isAccepting: boolean; readonly rules: object[] }>();
 

@@ -13,7 +13,7 @@ import { assertUnlocked, beginStart } from "./guests.ts";
 import { isActive, startUnit } from "./systemd.ts";
 
 /*
- * Proxmox's scheduled backup jobs that write archives into a directory (docs/facts/proxmox.md#making-a-backup). An archive
+ * Proxmox's scheduled backup jobs that write archives into a directory (docs/dev/facts/proxmox.md#making-a-backup). An archive
  * is as large as its guest's data, as if nothing could be compressed, and a backup takes half a minute.
  */
 

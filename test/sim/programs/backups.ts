@@ -28,7 +28,7 @@ import { assertUnlocked, beginTask, disksOn, TASKS } from "./guests.ts";
 import { assertOnline } from "./network-storages.ts";
 import { ignoreExit } from "./replication.ts";
 
-/* Backups on the storage "vault" (docs/facts/proxmox.md#restoring-a-backup). */
+/* Backups on the storage "vault" (docs/dev/facts/proxmox.md#restoring-a-backup). */
 
 const BACKUP_MS = 30_000;
 const READ_ARCHIVE_MS = 6_000;

@@ -1,7 +1,7 @@
 import type { Program, SimNode, World } from "../world.ts";
 
 /*
- * A split brain, and the programs with which `tailmox recover` resolves it (docs/facts/proxmox.md#after-a-split).
+ * A split brain, and the programs with which `tailmox recover` resolves it (docs/dev/facts/proxmox.md#after-a-split).
  */
 
 /** Gives each group of nodes its own membership, quorum and /etc/pve. SSH between the groups keeps working. */

@@ -1,6 +1,6 @@
 import { Exit, type Program, type SimNode } from "../world.ts";
 
-/* corosync's tools, `pvecm`, and the view into pmxcfs (docs/facts/corosync.md#votes, docs/facts/proxmox.md#cluster-status). */
+/* corosync's tools, `pvecm`, and the view into pmxcfs (docs/dev/facts/corosync.md#votes, docs/dev/facts/proxmox.md#cluster-status). */
 
 function quorumStatus(node: SimNode): string {
   const { present, expected, device } = node.votes;

@@ -20,7 +20,7 @@ import { nextUnusedKey, setPending } from "./pending.ts";
 import { ignoreExit, jobsOf, settingsOf } from "./replication.ts";
 import { destroySnapshot } from "./zfs.ts";
 
-/* Adding, detaching, removing, resizing, moving and reassigning disks (docs/facts/proxmox.md#disks-templates-and-clones). */
+/* Adding, detaching, removing, resizing, moving and reassigning disks (docs/dev/facts/proxmox.md#disks-templates-and-clones). */
 
 export const COPY_MS = 20_000;
 

@@ -1,7 +1,7 @@
 import { Exit, type Program, type SimNode } from "../world.ts";
 
 /*
- * Guests' uids and the rules for VMIDs (docs/facts/proxmox.md#guest-identity). They apply only to a node whose version a test
+ * Guests' uids and the rules for VMIDs (docs/dev/facts/proxmox.md#guest-identity). They apply only to a node whose version a test
  * has set. None of this uses the product's own code for them.
  */
 

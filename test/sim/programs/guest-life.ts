@@ -10,7 +10,7 @@ import { applyPending } from "./pending.ts";
 import { ignoreExit, JOBS, jobsOf, settingsOf } from "./replication.ts";
 import { takeSnapshot } from "./zfs.ts";
 
-/* Creating, cloning and deleting a guest, and making it a template (docs/facts/proxmox.md#disks-templates-and-clones). */
+/* Creating, cloning and deleting a guest, and making it a template (docs/dev/facts/proxmox.md#disks-templates-and-clones). */
 
 const taskType = (node: SimNode, id: string, verb: string) => (isContainer(node, id) ? "vz" : "qm") + verb;
 
@@ -125,7 +125,7 @@ function destroy(call: Call, id: string): Promise<string> {
   const isOwned = (volid: string) => isSimulated(node, volid) && volid.match(`:.*-${id}-[^/]+$`);
   return inTask(call, taskType(node, id, "destroy"), id, async (storages) => {
     for (const { volid } of volumesOf(parsedOn(node, id)).filter((one) => isOwned(one.volid))) {
-      // Proxmox only warns about a VM's disk that it cannot remove (docs/facts/zfs.md#deleting-a-guest).
+      // Proxmox only warns about a VM's disk that it cannot remove (docs/dev/facts/zfs.md#deleting-a-guest).
       await (isCt ? storages.free(volid) : storages.free(volid).catch(ignoreExit));
     }
     if (slowStorages.has(node.world)) {

@@ -23,7 +23,7 @@ import {
 } from "./replication.ts";
 import { destroySnapshot, destroyVolume, POOL, takeSnapshot, volumeOn } from "./zfs.ts";
 
-/* `qm` and `pct` (docs/facts/proxmox.md#shutting-down-and-migrating-a-guest). */
+/* `qm` and `pct` (docs/dev/facts/proxmox.md#shutting-down-and-migrating-a-guest). */
 
 export const TASKS = "/var/log/pve/tasks/index";
 export const SHUTDOWN_MS = 5_000;
@@ -264,7 +264,7 @@ export function isManaged(node: SimNode, id: string): boolean {
   return new RegExp(`^\\w+: ${id}\n(?!\tstate ignored)`, "m").test(resources);
 }
 
-/** On ZFS, Proxmox first waits for the device of a drive that does not exist (docs/facts/proxmox.md#cloud-init-drives). */
+/** On ZFS, Proxmox first waits for the device of a drive that does not exist (docs/dev/facts/proxmox.md#cloud-init-drives). */
 async function createCloudInitDrive(node: SimNode, id: string, sleep: (ms: number) => Promise<void>) {
   const volid = /^\w+: ([\w.-]+:(?:\d+\/)?vm-\d+-cloudinit[\w.]*)/m.exec(configOn(node, id).text)?.[1];
   if (volid === undefined || !isSimulated(node, volid) || findVolume(node, volid)) return;

@@ -4,7 +4,7 @@ import { Exit, type Program, type SimNode } from "../world.ts";
 import { migrateGuest, moveConfig, startGuest } from "./guests.ts";
 import { ignoreExit, jobsOf, settingsOf } from "./replication.ts";
 
-/* Proxmox's high availability, with the first node of a quorate membership as its master (docs/facts/proxmox.md#high-availability). */
+/* Proxmox's high availability, with the first node of a quorate membership as its master (docs/dev/facts/proxmox.md#high-availability). */
 
 export const HA_RESOURCES = "/etc/pve/ha/resources.cfg";
 const STATUS = "/etc/pve/ha/manager_status";

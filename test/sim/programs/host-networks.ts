@@ -4,7 +4,7 @@ import { devicesOf } from "./lans.ts";
 import { routesOf } from "./routes.ts";
 
 /*
- * Each host's network card, default route, router and Tailscale preferences (docs/facts/hosts.md#network-cards). The
+ * Each host's network card, default route, router and Tailscale preferences (docs/dev/facts/hosts.md#network-cards). The
  * programs answer only after `playHostNetworks`. A fault does not cut the node off; a test does that with `partition`.
  */
 

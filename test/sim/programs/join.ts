@@ -6,7 +6,7 @@ import { isActive, startUnit, stopUnit } from "./systemd.ts";
 
 /*
  * What `tailmox up` runs on a host that is already in the tailnet: `pvecm create`, `pvecm add`, and the timers of the
- * automatic rollback (docs/facts/proxmox.md#create, docs/facts/proxmox.md#join). These programs answer only in a world
+ * automatic rollback (docs/dev/facts/proxmox.md#create, docs/dev/facts/proxmox.md#join). These programs answer only in a world
  * that was passed to `simulateJoins`.
  */
 

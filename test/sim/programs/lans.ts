@@ -1,6 +1,6 @@
 import { type Call, Exit, type Program, type SimNode, type World } from "../world.ts";
 
-/* The LANs of the sites, as far as tailmox listens and asks on them (docs/facts/guest-network.md). There are no VLANs. */
+/* The LANs of the sites, as far as tailmox listens and asks on them (docs/dev/facts/guest-network.md). There are no VLANs. */
 
 const macOfNode = ({ address }: SimNode) => `02:00:00:00:01:0${address.split(".").at(-1)}`;
 

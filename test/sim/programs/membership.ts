@@ -2,7 +2,7 @@ import { bytesOf } from "../../../src/host/bytes.ts";
 import { MASTER_CONF } from "../database.ts";
 import { type Call, Exit, type Program, type SimNode } from "../world.ts";
 
-/* What `tailmox remove`, `tailmox leave` and `tailmox qdevice remove` run (docs/facts/proxmox.md#removing-a-node). */
+/* What `tailmox remove`, `tailmox leave` and `tailmox qdevice remove` run (docs/dev/facts/proxmox.md#removing-a-node). */
 
 function deleteNode(node: SimNode, name: string): string {
   const conf = node.read(MASTER_CONF) ?? "";

@@ -1,7 +1,7 @@
 import { type Call, Exit, type Program, type SimNode, type World } from "../world.ts";
 import { devicesOnLan } from "./lans.ts";
 
-/* Storages that answer only while their server runs and can be reached (docs/facts/proxmox.md#storage-servers). */
+/* Storages that answer only while their server runs and can be reached (docs/dev/facts/proxmox.md#storage-servers). */
 
 interface Server {
   readonly storage: string;

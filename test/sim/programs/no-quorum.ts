@@ -4,7 +4,7 @@ import { beginStart, configOn, recordTask, SHUTDOWN_MS } from "./guests.ts";
 import { bootState } from "./pve-guests.ts";
 import { isActive, RUNTIME_UNITS } from "./systemd.ts";
 
-/* Proxmox's programs with src/host/scripts/no-quorum.pl (docs/facts/no-quorum.md). */
+/* Proxmox's programs with src/host/scripts/no-quorum.pl (docs/dev/facts/no-quorum.md). */
 
 /** While this file exists, the module does not fit the node's Proxmox, and its text is the reason. */
 const UNFIT = "/sim/module-unfit";

@@ -1,6 +1,6 @@
 import type { Call, Program, SimNode, World } from "../world.ts";
 
-/* The paths below the tunnel, as `tailscale ping` reports them (docs/facts/tailscale.md#ping). */
+/* The paths below the tunnel, as `tailscale ping` reports them (docs/dev/facts/tailscale.md#ping). */
 
 /** A test changes these at any time. */
 interface Paths {

@@ -8,7 +8,7 @@ import {
 import { headingOf, splitSections, withSettings } from "../../../src/pve/guests/edit-config.ts";
 import type { SimNode } from "../world.ts";
 
-/* The changes that wait for a guest's next stop or start (docs/facts/proxmox.md#disks-templates-and-clones). */
+/* The changes that wait for a guest's next stop or start (docs/dev/facts/proxmox.md#disks-templates-and-clones). */
 
 const HEADING = "pve:pending";
 

@@ -1,7 +1,7 @@
 import { type Call, Exit, type Program, type SimNode, type World } from "../world.ts";
 
 /*
- * What `tailmox qdevice add` runs (docs/facts/proxmox.md#third-vote). The programs answer only in a cluster that was
+ * What `tailmox qdevice add` runs (docs/dev/facts/proxmox.md#third-vote). The programs answer only in a cluster that was
  * passed to `addQdeviceHost` or `certifyQdevice`. A certificate is a text that names its authority and its cluster.
  */
 

@@ -27,7 +27,7 @@ import {
   volumeOn,
 } from "./zfs.ts";
 
-/* Proxmox's storage replication: `pvesr` and the scheduler (docs/facts/zfs.md#what-proxmox-can-build-on, docs/facts/zfs.md#a-lost-host). */
+/* Proxmox's storage replication: `pvesr` and the scheduler (docs/dev/facts/zfs.md#what-proxmox-can-build-on, docs/dev/facts/zfs.md#a-lost-host). */
 
 export const JOBS = "/etc/pve/replication.cfg";
 const STATE = "/var/lib/pve-manager/pve-replication-state.json";

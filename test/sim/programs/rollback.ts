@@ -10,7 +10,7 @@ import { assertUnlocked, configOn } from "./guests.ts";
 import { isLocked, jobsOf, withGuestLock } from "./replication.ts";
 import { destroySnapshot, newerThan, rollBack } from "./zfs.ts";
 
-/* `qm rollback` and `pct rollback` (docs/facts/proxmox.md#snapshots). */
+/* `qm rollback` and `pct rollback` (docs/dev/facts/proxmox.md#snapshots). */
 
 function snapshotOf({ snapshots }: Volume, name: string) {
   const snapshot = snapshots.find((one) => one.name === name);

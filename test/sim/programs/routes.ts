@@ -1,7 +1,7 @@
 import type { Program, SimNode, World } from "../world.ts";
 import { Exit } from "../world.ts";
 
-/* Subnet routes on the tailnet (docs/facts/guest-network.md#routes). The control server is on island 0. */
+/* Subnet routes on the tailnet (docs/dev/facts/guest-network.md#routes). The control server is on island 0. */
 
 export class Routes {
   /** What each node's tailscaled has stored. It survives a power failure. */

@@ -7,7 +7,7 @@ import { assertUnlocked, configOn, recordTask, setOption, TASKS } from "./guests
 import { datasetsOf, ignoreExit, isLocked, jobsOf, settingsOf, withGuestLock } from "./replication.ts";
 import { destroySnapshot, takeSnapshot, volumeOn } from "./zfs.ts";
 
-/* `qm snapshot`, `qm delsnapshot` and the same of `pct` (docs/facts/proxmox.md#snapshots). */
+/* `qm snapshot`, `qm delsnapshot` and the same of `pct` (docs/dev/facts/proxmox.md#snapshots). */
 
 /** The datasets whose snapshots something has open, so that they cannot be destroyed although they have no hold. */
 export const busyDatasets = () => new Set<string>();

@@ -4,7 +4,7 @@ import { bytesOf, textOf } from "../../../src/host/bytes.ts";
 import { Database } from "../database.ts";
 import { Exit, type Program } from "../world.ts";
 
-/* sqlite3 on a copy of the database behind /etc/pve. The real SQLite runs the statements (docs/facts/proxmox.md#cluster-file-system). */
+/* sqlite3 on a copy of the database behind /etc/pve. The real SQLite runs the statements (docs/dev/facts/proxmox.md#cluster-file-system). */
 
 const [DIRECTORY, FILE] = [4, 8];
 

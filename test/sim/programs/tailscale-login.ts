@@ -4,7 +4,7 @@ import { hostOf } from "../transport.ts";
 import { Exit, type Program, type SimNode, type World } from "../world.ts";
 import { programs as linux } from "./linux.ts";
 
-/* Nodes that are not in the tailnet yet (docs/facts/tailscale.md). The programs answer only after `logOutAll`. */
+/* Nodes that are not in the tailnet yet (docs/dev/facts/tailscale.md). The programs answer only after `logOutAll`. */
 
 /** A test changes these at any time. */
 interface Tailnet {

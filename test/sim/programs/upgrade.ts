@@ -6,7 +6,7 @@ import { changePackages, shutDownGuests } from "./no-quorum.ts";
 import { bootState } from "./pve-guests.ts";
 import { isActive } from "./systemd.ts";
 
-/* apt, the boot loader, a reboot, and what `upgrade` asks before one (docs/facts/proxmox.md#reboots). */
+/* apt, the boot loader, a reboot, and what `upgrade` asks before one (docs/dev/facts/proxmox.md#reboots). */
 
 export const [OLD_KERNEL, NEW_KERNEL] = ["6.17.2-1-pve", "6.17.4-1-pve"];
 export const [PIN, NEXT_PIN] = ["/etc/kernel/proxmox-boot-pin", "/etc/kernel/next-boot-pin"];

@@ -5,7 +5,7 @@ import { crossUplink, fillerOf } from "../uplink.ts";
 import { Exit, type Program, type SimNode, type Snapshot, type Volume, type World } from "../world.ts";
 import { addSnapshot, destroyVolume, parseArgs, pathOf, rollBack, snapshotOn, volumeOn } from "./zfs.ts";
 
-/* `zfs send` and `zfs recv`. A stream has two chunks, so that it can break off in between (docs/facts/zfs.md#resuming). */
+/* `zfs send` and `zfs recv`. A stream has two chunks, so that it can break off in between (docs/dev/facts/zfs.md#resuming). */
 
 interface Stream extends Pick<Snapshot, "name" | "guid" | "data"> {
   /** The guid of the snapshot on which an incremental stream builds. */
@@ -51,7 +51,7 @@ function streamOf(node: SimNode, args: readonly string[]): Stream {
   };
 }
 
-/** Only a stream without changes has 624 bytes with its end (docs/facts/zfs.md#writes-that-change-nothing). */
+/** Only a stream without changes has 624 bytes with its end (docs/dev/facts/zfs.md#writes-that-change-nothing). */
 function encoded(node: SimNode, stream: Stream): string {
   return Bun.deepEquals(stream.data, snapshotByGuid(node, stream.from)?.data)
     ? JSON.stringify({ ...stream, data: undefined }).padEnd(620)

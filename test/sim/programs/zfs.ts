@@ -15,7 +15,7 @@ import { sectionsIn } from "../storage-config.ts";
 import { Exit, HOLE, type Program, type SimNode, type Snapshot, type Volume, type World } from "../world.ts";
 import { plainLvs } from "./lvm.ts";
 
-/* The `zfs` command, whose datasets are the pools, their storages and the volumes. Source: docs/facts/zfs.md. */
+/* The `zfs` command, whose datasets are the pools, their storages and the volumes. Source: docs/dev/facts/zfs.md. */
 
 export const POOL = "rpool/data";
 export { WRITE_BYTES };
@@ -196,7 +196,7 @@ function list(node: SimNode, args: readonly string[]): string {
 
 const SPACE = { written: 0, refreservation: 0 };
 
-/** Freeing data writes metadata too (docs/facts/zfs.md#writes-that-change-nothing). */
+/** Freeing data writes metadata too (docs/dev/facts/zfs.md#writes-that-change-nothing). */
 function writtenAfter(previous: Snapshot | undefined, one: Stored & Pick<Volume, "header">): number {
   if (unsharedBytes(one, previous) > 0) return bytesOnlyIn([one], [previous]) || 57_344;
   return (one.header ?? 0) > (previous?.header ?? 0) ? 8_192 : 0;

@@ -3,7 +3,7 @@ import { lookUp, matchesFor } from "../../../src/commands/help.ts";
 import { TOPICS } from "../../../src/commands/help-pages.ts";
 import { pageOf, placeOf, sectionAt, sectionNamed } from "../../../src/commands/help-places.ts";
 import { allSections } from "../../../src/commands/help-sections.ts";
-import { MOVED, SYNONYMS } from "../../../src/commands/help-synonyms.ts";
+import { MOVED, SECTION_TOPICS, SYNONYMS } from "../../../src/commands/help-synonyms.ts";
 import { readable } from "../../../src/commands/help-text.ts";
 import { EXPLAINED_ERRORS } from "../../../src/error-codes.ts";
 import { SETTINGS } from "../../../src/model/settings/keys.ts";
@@ -34,16 +34,16 @@ describe("a page in the terminal", () => {
 
   test("names the command that shows another page, and leaves out what is not there", () => {
     const page =
-      "See [votes](qdevice.md#which-host), [why](decisions.md#leaving), [it](https://example.com).";
-    expect(readable(page)).toBe("See votes (tailmox help qdevice), why, it (https://example.com).");
+      "See [votes](../howto/quorum.md#which-host), [why](../dev/decisions.md#leaving), [it](https://example.com).";
+    expect(readable(page)).toBe("See votes (tailmox help quorum), why, it (https://example.com).");
   });
 });
 
 describe("tailmox help WORD", () => {
   test.each([
     ["Failover", "failover"],
-    ["fail back", "failback"],
-    ["qdevice", "qdevice"],
+    ["fail over", "failover"],
+    ["zfs", "zfs"],
     ["backup", "backups"],
   ])("%s shows the page %s", (words, topic) => {
     expect(lookUp(words)).toBe(readable(TOPICS[topic] ?? ""));
@@ -150,14 +150,14 @@ describe("tailmox help WORD", () => {
   );
 
   test("begins with the glossary's definition of a term", () => {
-    expect(lookUp("quorum")).toStartWith("Quorum: More than half");
+    expect(lookUp("replica")).toStartWith("Replica: ");
   });
 
   test("explains an error code, and names a page that exists", () => {
     expect(lookUp("e_udp_filtered")).toMatch(
       /^E_UDP_FILTERED: .*UDP.*\nExit code 4: .*\nMore: tailmox help ports$/,
     );
-    expect(EXPLAINED_ERRORS.filter(({ topic }) => !(topic in TOPICS))).toEqual([]);
+    expect(EXPLAINED_ERRORS.filter(({ topic }) => !sectionAt(topic))).toEqual([]);
     expect(new Set(EXPLAINED_ERRORS.map(({ code }) => code)).size).toBe(EXPLAINED_ERRORS.length);
   });
 
@@ -182,10 +182,13 @@ describe("tailmox help WORD", () => {
   });
 });
 
-test.each(Object.entries(MOVED))("%s, the name of an earlier page, opens at %s", (old, place) => {
-  expect(pageOf(old)).toStartWith("# ");
-  expect(lookUp(old).split("\n")).toContain(sectionAt(place)?.heading ?? "no such section");
-});
+test.each(Object.entries({ ...MOVED, ...SECTION_TOPICS }))(
+  "%s, the name of an earlier page, opens at %s",
+  (old, place) => {
+    expect(pageOf(old)).toStartWith("# ");
+    expect(lookUp(old).split("\n")).toContain(sectionAt(place)?.heading ?? "no such section");
+  },
+);
 
 test.each(Object.entries(TOPICS))("%s breaks no word that somebody might copy", (_, page) => {
   const shown = readable(page);

@@ -22,7 +22,7 @@ test("status says what each site takes along, and the layout is no finding", () 
     await sim.addGuest("100", { replicas: ["pve2", "pve3"] });
     await sim.addGuest("101", { replicas: ["pve2"] });
     const { lines, cluster } = await statusOf(sim);
-    const manual = await Bun.file(`${import.meta.dir}/../../../docs/sites.md`).text();
+    const manual = await Bun.file(`${import.meta.dir}/../../../docs/howto/quorum.md`).text();
     expect(lines.join("\n")).toContain(/```text\n(.*?)```/s.exec(manual)?.[1] ?? "the example");
     expect(lines).toContain("101    pve1  SAME SITE ONLY  -          never");
     expect(cluster?.findings.filter(({ what }) => what.includes("site"))).toEqual([]);

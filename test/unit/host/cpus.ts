@@ -3,7 +3,7 @@ const flags = (more: string) => `flags\t\t: ${KVM64}${more}\n`;
 
 export const OLD_CPU = flags("");
 
-/** A line of /proc/cpuinfo for each CPU, and what tailmox misses on it (docs/facts/hosts.md#cpu). */
+/** A line of /proc/cpuinfo for each CPU, and what tailmox misses on it (docs/dev/facts/hosts.md#cpu). */
 export const CPUS: [name: string, cpuinfo: string, lacks: string][] = [
   ["kvm64", OLD_CPU, "ssse3, sse4_1, sse4_2, popcnt"],
   ["Penryn", flags(" ssse3 sse4_1"), "sse4_2, popcnt"],

@@ -1,6 +1,6 @@
 /*
  * What an idle node may execute. A program belongs here only if it cannot wake a sleeping disk
- * (docs/facts/zfs.md#sleeping-disks), which rules out pvesm, lvs, df and a listing of all pools. The exception is lvs on
+ * (docs/dev/facts/zfs.md#sleeping-disks), which rules out pvesm, lvs, df and a listing of all pools. The exception is lvs on
  * a node with a job or restore points on LVM-thin, where pvestatd runs it every 10 s anyway.
  */
 

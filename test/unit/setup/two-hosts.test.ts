@@ -24,7 +24,7 @@ function giveName(host: SimNode, name: string): void {
 
 async function dissolveAsTheManualSays(sim: Simulator): Promise<void> {
   const options = { yes: true, dryRun: false, tailscale: false, acceptRisks: [] };
-  for (const line of await commandsUnder("uninstall", "2. Dissolve the cluster")) {
+  for (const line of await commandsUnder("guide/uninstall", "2. Dissolve the cluster")) {
     const [, command, node = ""] = /^tailmox (leave|undo) +# on (\w+)$/.exec(line) ?? [];
     if (command === "leave") await sim.run(node, (cluster, ui) => leaveCluster(cluster, options, ui));
     else await sim.run(node, (_, ui) => undo(ui.host, options, ui));

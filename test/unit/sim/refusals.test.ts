@@ -1,4 +1,4 @@
-/** The simulator refuses what Proxmox refuses (docs/facts/proxmox.md#what-stops-a-start and the sections near it). */
+/** The simulator refuses what Proxmox refuses (docs/dev/facts/proxmox.md#what-stops-a-start and the sections near it). */
 
 import { expect, test } from "bun:test";
 import { runAdvice } from "../../sim/advice.ts";

@@ -4,7 +4,7 @@ import { copyGuest, type FakeGuest, newGuest, runInGuest } from "./fake-guest.ts
 
 /**
  * A Proxmox host in memory: `qm` and `pvesh get` as far as a testbed uses them
- * (docs/facts/proxmox.md#virtual-machines).
+ * (docs/dev/facts/proxmox.md#virtual-machines).
  */
 export interface FakeProxmox {
   readonly carrier: Writer;

@@ -49,7 +49,7 @@ for (const command of [/ceph osd ok-to-stop/, /ceph mon ok-to-stop pve2/, /ceph 
   });
 }
 
-// These are answers of Ceph 16.2.15 (docs/facts/hosts.md#ceph).
+// These are answers of Ceph 16.2.15 (docs/dev/facts/hosts.md#ceph).
 const NO_STANDBY = {
   exitCode: 16,
   stderr: "Error EBUSY: insufficent standby MDS daemons to stop active gids 4109 and/or standby gids \n",

@@ -13,7 +13,7 @@ export const accessHandlers: Handlers = { "POST /access/ticket": login };
 
 /**
  * root's password gives a ticket, or where root has a second factor one that is good for nothing but to answer it, which
- * is not played (docs/facts/proxmox.md#tickets-and-errors). Nobody else logs in here.
+ * is not played (docs/dev/facts/proxmox.md#tickets-and-errors). Nobody else logs in here.
  */
 async function login({ node, params }: Call): Promise<unknown> {
   if (params["tfa-challenge"] !== undefined)

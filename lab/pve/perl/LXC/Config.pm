@@ -1,6 +1,6 @@
 package PVE::LXC::Config;
 
-# What tailmox uses of pve-container (docs/facts/proxmox.md#another-number).
+# What tailmox uses of pve-container (docs/dev/facts/proxmox.md#another-number).
 use strict;
 use warnings;
 use PVE::Tools;

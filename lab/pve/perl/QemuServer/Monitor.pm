@@ -1,6 +1,6 @@
 package PVE::QemuServer::Monitor;
 
-# What tailmox asks of QEMU around a snapshot on LVM-thin (docs/facts/lvm-thin.md#taking-a-version).
+# What tailmox asks of QEMU around a snapshot on LVM-thin (docs/dev/facts/lvm-thin.md#taking-a-version).
 use strict;
 use warnings;
 

@@ -22,7 +22,7 @@ import (
 const Group = "pve_dcdb_v1"
 
 // answerTimeout bounds the wait for a change, so that no caller hangs for ever when the membership never
-// settles. It is longer than any membership change that does (docs/facts/corosync.md#outages: 2.2 x token + 15 x
+// settles. It is longer than any membership change that does (docs/dev/facts/corosync.md#outages: 2.2 x token + 15 x
 // rotation).
 const answerTimeout = 120 * time.Second
 

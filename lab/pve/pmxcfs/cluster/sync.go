@@ -126,7 +126,7 @@ func (m *Machine) needsData(member Member) bool {
 }
 
 // chooseLeader finds the copy that all take over: the highest version, then the newest mtime, whatever side the
-// majority was on (docs/facts/proxmox.md#after-a-split).
+// majority was on (docs/dev/facts/proxmox.md#after-a-split).
 func chooseLeader(members []Member, states map[Member]database.Summary) Member {
 	return slices.MaxFunc(members, func(a, b Member) int {
 		return cmp.Or(cmp.Compare(states[a].Version, states[b].Version), cmp.Compare(states[a].Mtime, states[b].Mtime))

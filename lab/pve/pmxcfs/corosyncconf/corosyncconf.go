@@ -32,7 +32,7 @@ func Version(text []byte) uint64 {
 var versionLine = regexp.MustCompile(`(?m)^\s*config_version\s*:\s*(\d+)\s*$`)
 
 // Write puts text in place of dir/corosync.conf, unless that one is newer. A file of the same version but
-// with other content is replaced too (docs/facts/proxmox.md#corosync-conf). written tells whether there is something
+// with other content is replaced too (docs/dev/facts/proxmox.md#corosync-conf). written tells whether there is something
 // to reload.
 func Write(text []byte, dir string, log *journal.Journal) (written bool) {
 	path := filepath.Join(dir, Name)

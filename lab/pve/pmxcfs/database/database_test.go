@@ -62,7 +62,7 @@ func TestBackupBySqlite3DumpRestoresEverything(t *testing.T) {
 	fill(t, first)
 	want := first.Summary()
 	restored := filepath.Join(folder, "restored.db")
-	// The very commands of docs/facts/proxmox.md#join, docs/facts/proxmox.md#a-failed-join, gzip left out.
+	// The very commands of docs/dev/facts/proxmox.md#join, docs/dev/facts/proxmox.md#a-failed-join, gzip left out.
 	shell := exec.Command("sh", "-c", `sqlite3 "$1" .dump | sqlite3 "$2"`, "sh", filepath.Join(folder, "config.db"), restored)
 	if output, err := shell.CombinedOutput(); err != nil {
 		t.Fatalf("%v: %s", err, output)
@@ -120,7 +120,7 @@ func TestUncommittedChangesAreNotOnDisk(t *testing.T) {
 	})
 }
 
-// As with the real program: the database of one in the background has no protection (docs/facts/proxmox.md#the-database).
+// As with the real program: the database of one in the background has no protection (docs/dev/facts/proxmox.md#the-database).
 func TestAProgramThatWritesDeletesTheLogOfOneInTheBackground(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "config.db")
 	d, _ := open(t, path)

@@ -17,7 +17,7 @@ import (
 	"tailmox.lab/pve/pmxcfs/status"
 )
 
-// Serve opens the socket after delay (docs/facts/proxmox.md#while-pmxcfs-is-down: until then the other programs are
+// Serve opens the socket after delay (docs/dev/facts/proxmox.md#while-pmxcfs-is-down: until then the other programs are
 // refused) and answers until ctx ends:
 //
 //	GET  /ping      {"node":"pve1"}

@@ -11,7 +11,7 @@ import (
 )
 
 // timeout is how long the kernel may trust a name or an attribute: libfuse's default, which lets a host
-// believe for a second in a file that another one deleted (docs/facts/proxmox.md#delays-and-stale-names).
+// believe for a second in a file that another one deleted (docs/dev/facts/proxmox.md#delays-and-stale-names).
 const timeout = time.Second
 
 // item is what stands at a path: an entry of the tree, a link, or a virtual file.
@@ -130,7 +130,7 @@ func (f *fileSystem) SetAttr(cancel <-chan struct{}, input *fuse.SetAttrIn, out 
 	return f.GetAttr(cancel, &fuse.GetAttrIn{InHeader: input.InHeader}, out)
 }
 
-// setAttr allows what changes nothing about owner and mode (docs/facts/proxmox.md#cluster-file-system), a new size
+// setAttr allows what changes nothing about owner and mode (docs/dev/facts/proxmox.md#cluster-file-system), a new size
 // and a new mtime.
 func (f *fileSystem) setAttr(input *fuse.SetAttrIn, path string, found item) syscall.Errno {
 	if mode, ok := input.GetMode(); ok {

@@ -11,7 +11,7 @@ const (
 	tick = time.Second
 	// pause is how long it then leaves one alone that it has just tried (pve-cluster, loop.c: "> 5" whole seconds).
 	// pmxcfs starts before corosync, so its first try fails, and /etc/pve stays read-only for some five seconds
-	// after corosync has quorum (docs/facts/proxmox.md#delays-and-stale-names).
+	// after corosync has quorum (docs/dev/facts/proxmox.md#delays-and-stale-names).
 	pause = 6 * time.Second
 	// reportEvery bounds how often one and the same error is reported.
 	reportEvery = 10 * time.Second

@@ -11,7 +11,7 @@ import (
 	"tailmox.lab/pve/pmxcfs/tree"
 )
 
-// Members is the content of .members (docs/facts/proxmox.md#cluster-file-system). Without a word from corosync there
+// Members is the content of .members (docs/dev/facts/proxmox.md#cluster-file-system). Without a word from corosync there
 // is no cluster part.
 func (b *Board) Members() []byte {
 	b.mu.Lock()

@@ -73,7 +73,7 @@ func (s *Store) Close() error { return s.db.Close() }
 
 // LoseLocks gives up what SQLite has locked since it opened the database. The real program loses it when it goes into the
 // background, since a child has none of its parent's locks; a program of SQLite's that opens the database then takes
-// itself for the only one (docs/facts/proxmox.md#the-database). Closing any descriptor of a file gives up all locks that
+// itself for the only one (docs/dev/facts/proxmox.md#the-database). Closing any descriptor of a file gives up all locks that
 // the process has on it (fcntl_locking(2)).
 func (s *Store) LoseLocks() error {
 	for _, path := range []string{s.path, s.path + "-shm"} {

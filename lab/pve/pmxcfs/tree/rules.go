@@ -17,7 +17,7 @@ func IsLock(path string) bool {
 	return ok && name != "" && !strings.Contains(name, "/")
 }
 
-// Permissions gives the permission bits of a path, which nobody can change (docs/facts/proxmox.md#cluster-file-system):
+// Permissions gives the permission bits of a path, which nobody can change (docs/dev/facts/proxmox.md#cluster-file-system):
 // without quorum the write bits are gone everywhere but at the root directory.
 func Permissions(path string, dir, writable bool) uint32 {
 	switch {

@@ -12,7 +12,7 @@ import (
 	"syscall"
 )
 
-// Limits of the real file system (docs/facts/proxmox.md#cluster-file-system).
+// Limits of the real file system (docs/dev/facts/proxmox.md#cluster-file-system).
 const (
 	MaxFileBytes  = 1 << 20
 	MaxTotalBytes = 128 << 20

@@ -39,7 +39,7 @@ function nameOfChange({ key, section }: Planned["changes"][number]): string {
   return section === undefined ? key : `${key} of ${section}`;
 }
 
-/** Proxmox appends each task to the last of these when it ends (docs/facts/proxmox.md#tasks). */
+/** Proxmox appends each task to the last of these when it ends (docs/dev/facts/proxmox.md#tasks). */
 const ARCHIVE = ["/var/log/pve/tasks/index.1", "/var/log/pve/tasks/index"];
 
 /** The ID of the last task that started or stopped each guest on a node, or undefined if the node does not answer. */

@@ -3,7 +3,7 @@ import { HA_MEMORY, type HaMemory } from "../../../pve/ha/memory.ts";
 
 /*
  * HA freezes the guests of a node that reboots, and never recovers them if the node does not return. The others it starts
- * with their configuration as it is, on a node that may lack their replica (docs/facts/proxmox.md#high-availability). To
+ * with their configuration as it is, on a node that may lack their replica (docs/dev/facts/proxmox.md#high-availability). To
  * fail such a guest over, tailmox lets HA ignore it, moves and starts it, and gives it back to HA.
  */
 

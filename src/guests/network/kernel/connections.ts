@@ -1,6 +1,6 @@
 /**
  * A node that still tracks a connection when its guest returns takes the packets for invalid, and Proxmox's firewall
- * drops them. A connection that it does not know is picked up again (docs/facts/guest-network.md#kernel).
+ * drops them. A connection that it does not know is picked up again (docs/dev/facts/guest-network.md#kernel).
  */
 
 import type { Host } from "../../../host/host.ts";

@@ -1,6 +1,6 @@
 /**
  * Docker and ufw set the policy of iptables' FORWARD chain to DROP, which no other table can overrule
- * (docs/facts/guest-network.md#other-firewalls). The host's rules therefore mark the packets of offsite guests, and one
+ * (docs/dev/facts/guest-network.md#other-firewalls). The host's rules therefore mark the packets of offsite guests, and one
  * rule in that chain accepts the mark. It is kept last, so that the guests' firewalls and the user's rules decide first.
  */
 

@@ -1,4 +1,4 @@
-/** Plugs a proxy into its home LAN in the way that Proxmox plugs in a guest (docs/facts/guest-network.md#kernel). */
+/** Plugs a proxy into its home LAN in the way that Proxmox plugs in a guest (docs/dev/facts/guest-network.md#kernel). */
 
 import { UserError } from "../../../errors.ts";
 import type { Writer } from "../../../host/host.ts";

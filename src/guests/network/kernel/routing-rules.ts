@@ -1,5 +1,5 @@
 /**
- * The host's routing rules keep it closed between `nft flush ruleset` and the repair (docs/facts/guest-network.md#kernel).
+ * The host's routing rules keep it closed between `nft flush ruleset` and the repair (docs/dev/facts/guest-network.md#kernel).
  * They refuse only packets that the host would forward, and never its own.
  */
 

@@ -1,6 +1,6 @@
 /**
  * Asks for addresses by ARP. The requests come from a packet socket, so they need no address or device of their own,
- * and change nothing on the node (docs/facts/guest-network.md#asking-by-arp).
+ * and change nothing on the node (docs/dev/facts/guest-network.md#asking-by-arp).
  */
 
 import type { Reader } from "../../../host/host.ts";

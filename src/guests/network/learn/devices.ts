@@ -1,4 +1,4 @@
-/** A node's network devices, and how a bridge and a VLAN tag map to them (docs/facts/guest-network.md#bridges-and-vlans). */
+/** A node's network devices, and how a bridge and a VLAN tag map to them (docs/dev/facts/guest-network.md#bridges-and-vlans). */
 
 import { isIPv4 } from "node:net";
 import { z } from "zod";

@@ -1,4 +1,4 @@
-/** NAT bridges, on which the node itself is the guests' gateway (docs/facts/guest-network.md#nat-bridges). */
+/** NAT bridges, on which the node itself is the guests' gateway (docs/dev/facts/guest-network.md#nat-bridges). */
 
 import { createHash } from "node:crypto";
 import type { Reader } from "../../../host/host.ts";

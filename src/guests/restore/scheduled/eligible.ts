@@ -43,7 +43,7 @@ interface Blocker {
   readonly hasJob: boolean;
 }
 
-/** Proxmox clears the way for a rollback only on volumes that it replicates (docs/facts/zfs.md#restore-points). */
+/** Proxmox clears the way for a rollback only on volumes that it replicates (docs/dev/facts/zfs.md#restore-points). */
 function blockerOf(
   config: ClusterConfig,
   guest: GuestSetup,

@@ -1,6 +1,6 @@
 /**
  * Proxmox leaves a guest locked when the taking or deletion of a snapshot fails or is interrupted
- * (docs/facts/proxmox.md#snapshots). This finishes what concerns tailmox: the points of earlier releases, and any snapshot
+ * (docs/dev/facts/proxmox.md#snapshots). This finishes what concerns tailmox: the points of earlier releases, and any snapshot
  * that the owner could not delete because something of tailmox depends on it. Each action is derived from the
  * configuration and from the disks, so a second call finishes an interrupted one.
  */

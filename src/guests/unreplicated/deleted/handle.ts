@@ -1,6 +1,6 @@
 /**
  * `qm destroy --purge` leaves a guest's replicas behind, and the first run of a new job with that VMID destroys them
- * (docs/facts/zfs.md#deleting-a-guest). src/model/protection/protect.sh therefore protects the replica of any guest that may have been
+ * (docs/dev/facts/zfs.md#deleting-a-guest). src/model/protection/protect.sh therefore protects the replica of any guest that may have been
  * deleted or replaced, and keeps its last configuration as a "former" file. This waits for Proxmox's tasks to end, decides
  * whether the guest's disks are really gone, and then puts the replica out of reach. The file is removed last, so the work
  * can be interrupted anywhere. The node that had the guest keeps no former file, so its volumes are left alone.
@@ -139,7 +139,7 @@ async function handleFormer(
 
 const NOTHING: Obsolete = { volumes: [], cause: "deleted" };
 
-/** A configuration that is read during a task may be a stub, even without a lock (docs/facts/proxmox.md#restoring-a-backup). */
+/** A configuration that is read during a task may be a stub, even without a lock (docs/dev/facts/proxmox.md#restoring-a-backup). */
 async function selectBetweenTasks(
   cluster: Cluster,
   node: PveNode,

@@ -15,7 +15,7 @@ export interface Line {
   readonly words: string;
 }
 
-/** The timeouts that `tailmox up` sets were tested with up to 10 % loss in each direction (docs/evidence). */
+/** The timeouts that `tailmox up` sets were tested with up to 10 % loss in each direction (docs/dev/evidence). */
 const BAD = 0.2;
 
 type Link = ClusterView["links"][number];

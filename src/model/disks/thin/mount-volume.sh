@@ -13,7 +13,7 @@ show() {
   type=$(blkid -p -o value -s TYPE ${2:+-O "$2" -S "$3"} "$device") || return 0
   options=ro,nosuid,nodev,noexec
   case $type in
-  # The guest's superblock may ask for a panic at any error (docs/facts/hosts.md#mounting-a-guests-file-system).
+  # The guest's superblock may ask for a panic at any error (docs/dev/facts/hosts.md#mounting-a-guests-file-system).
   ext[234]) options=$options,errors=remount-ro ;;
   # Two points of one XFS have the same UUID.
   xfs) options=$options,nouuid ;;

@@ -1,6 +1,6 @@
 /**
  * Proxmox's job rolls its target back without asking, and deletes what it takes for stale. This keeps it from doing so
- * (docs/facts/zfs.md#a-lost-host). `isBarrier` defines the snapshots with which it does that.
+ * (docs/dev/facts/zfs.md#a-lost-host). `isBarrier` defines the snapshots with which it does that.
  */
 
 import { clock } from "../../../host/clock.ts";

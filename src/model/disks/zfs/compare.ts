@@ -139,7 +139,7 @@ export function mustSetAside(
 
 /**
  * A run that breaks off between two disks leaves its snapshot on the target and deletes it on the source
- * (docs/facts/zfs.md#a-lost-host). The source still has the data, provided that it is the node that made the last good
+ * (docs/dev/facts/zfs.md#a-lost-host). The source still has the data, provided that it is the node that made the last good
  * run.
  */
 function isLeftByFailedRun(
@@ -160,7 +160,7 @@ function isLeftByFailedRun(
 
 /**
  * A live migration takes a replication snapshot and sends all later writes through QEMU, so they remain on the old node
- * without a snapshot until the next run (docs/facts/zfs.md#a-lost-host).
+ * without a snapshot until the next run (docs/dev/facts/zfs.md#a-lost-host).
  */
 function isLeftByMigration(volume: Dataset, extra: readonly Snapshot[], { migration }: Evidence): boolean {
   const lastSync = volume.snapshots.findLast(isOfJob);

@@ -1,7 +1,7 @@
 /**
  * Makes saved data a guest's live data, and saves the present state in its place. Saved data is a clone of a snapshot of
  * the guest's volume, so the two only change roles and names, and nothing is copied or rolled back
- * (docs/facts/zfs.md#exchanging-a-volume-and-its-clone):
+ * (docs/dev/facts/zfs.md#exchanging-a-volume-and-its-clone):
  *
  *     before   volume: ... origin, present state      kept-OLD: clone of origin, saved changes
  *     after    volume: ... origin, saved changes      kept-NEW: clone of origin, present state
@@ -116,7 +116,7 @@ async function exchange(node: PveNode, change: DataSwitch, disk: DiskSwitch) {
 /**
  * Lets the paused jobs continue from what the replicas share with the new disks. A job that still looked for its last
  * snapshot would find it on the replica alone, and would then ignore the older ones there
- * (docs/facts/zfs.md#exchanging-a-volume-and-its-clone).
+ * (docs/dev/facts/zfs.md#exchanging-a-volume-and-its-clone).
  */
 export async function rebaseReplicas(cluster: Cluster, change: DataSwitch): Promise<void> {
   const node = await cluster.node(change.node);

@@ -6,7 +6,7 @@
  * 3. That clone is promoted. It is now the replica, and the saved data is a clone of it, as if it had been sent.
  *
  * ZFS itself shows which step is next. If step 2 has to wait for space, the owner can inspect or discard the changes.
- * See docs/facts/zfs.md#full-pools.
+ * See docs/dev/facts/zfs.md#full-pools.
  */
 
 import { UserError } from "../../../errors.ts";

@@ -57,5 +57,5 @@ export function lastCommonRun(job: string, lists: readonly (readonly Snapshot[])
   return Math.max(0, ...runs.flat().filter((time) => runs.every((own) => own.includes(time))));
 }
 
-/** More than a rewritten header, and less than the smallest write (docs/facts/zfs.md#writes-that-change-nothing). */
+/** More than a rewritten header, and less than the smallest write (docs/dev/facts/zfs.md#writes-that-change-nothing). */
 export const HEADER_BYTES = 16_384;

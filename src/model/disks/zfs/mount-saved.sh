@@ -11,7 +11,7 @@ if [ "$mounted" != - ]; then
   zfs set readonly=on setuid=off devices=off "$1"
   if [ "$mounted" != yes ] && ! said=$(zfs mount "$1" 2>&1); then
     case $said in *'No space left'* | *'quota exceeded'*) ;; *) echo "$said" >&2; exit 1 ;; esac
-    # A full pool has no space for the mount point (docs/facts/zfs.md#full-pools).
+    # A full pool has no space for the mount point (docs/dev/facts/zfs.md#full-pools).
     zfs set mountpoint="/run$2" "$1"
     [ "$(zfs get -Ho value mounted "$1")" = yes ] || zfs mount "$1"
   fi
@@ -30,7 +30,7 @@ for device in "/dev/zvol/$1" "/dev/zvol/$1"-part*; do
   type=$(blkid -p -o value -s TYPE "$device") || continue
   options=ro,nosuid,nodev,noexec
   case $type in
-  # The guest's superblock may ask for a panic at any error (docs/facts/hosts.md#mounting-a-guests-file-system).
+  # The guest's superblock may ask for a panic at any error (docs/dev/facts/hosts.md#mounting-a-guests-file-system).
   ext[234]) options=$options,errors=remount-ro ;;
   # Two points of one XFS have the same UUID.
   xfs) options=$options,nouuid ;;

@@ -1,4 +1,4 @@
-/** A scheduled point is a snapshot that Proxmox replicates, but does not list (docs/facts/zfs.md#restore-points). */
+/** A scheduled point is a snapshot that Proxmox replicates, but does not list (docs/dev/facts/zfs.md#restore-points). */
 
 import { dirname } from "node:path/posix";
 import type { Reader } from "../../../host/host.ts";

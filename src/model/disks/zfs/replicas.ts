@@ -103,7 +103,7 @@ function settingsSteps(cluster: Cluster, { source, job }: ReplicaFacts, settings
 
 /**
  * A replica is this guest's only if it shares a snapshot with its disk. The snapshots are renamed too, because a job
- * deletes only those with its own ID (docs/facts/zfs.md#what-proxmox-can-build-on).
+ * deletes only those with its own ID (docs/dev/facts/zfs.md#what-proxmox-can-build-on).
  */
 export async function renumber(home: PveNode, nodes: readonly PveNode[], old: string, renamed: string) {
   const [from = "", to = ""] = [old, renamed].map(guestOfDisk);

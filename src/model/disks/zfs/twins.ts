@@ -1,6 +1,6 @@
 /**
  * After a restore, the saved state is a clone of the restored snapshot, so Proxmox could not delete that snapshot. A second
- * one with the same content, its twin, therefore takes over the name (docs/decisions.md#restore-points):
+ * one with the same content, its twin, therefore takes over the name (docs/dev/decisions.md#restore-points):
  *
  *     after the exchange    volume: ... NAME, twin-…
  *     after the next sync   volume: ... origin-…, NAME

@@ -1,4 +1,4 @@
-/** QEMU and Linux name CPU features differently, and Linux does not show them all (docs/facts/proxmox.md#cpu-names). */
+/** QEMU and Linux name CPU features differently, and Linux does not show them all (docs/dev/facts/proxmox.md#cpu-names). */
 
 import type { Hardware } from "../node-facts.ts";
 

@@ -59,7 +59,7 @@ const MODELS: readonly (readonly [name: RegExp, flags: string, vendor?: string])
   [/^EPYC(?:-IBPB|-v\d)?$/, EPYC, AMD],
 ];
 
-/** Proxmox still accepts these names, which QEMU has dropped (docs/facts/proxmox.md#cpu-names). */
+/** Proxmox still accepts these names, which QEMU has dropped (docs/dev/facts/proxmox.md#cpu-names). */
 const RETIRED = new Map([
   ["Icelake-Client", "Icelake-Server"],
   ["Icelake-Client-noTSX", "Icelake-Server-noTSX"],

@@ -25,7 +25,7 @@ export function checkSpace(context: Context, source: Source): void {
     const space = node.space?.get(pool);
     if (!space) continue;
     const [fill, why] = [fillOf(space), describeSpace(node.name, space)];
-    // A quota refuses only writes (docs/facts/zfs.md#full-pools).
+    // A quota refuses only writes (docs/dev/facts/zfs.md#full-pools).
     const mayWork = hasQuota(space) && !datasets.some((one) => space.fullVolumes.includes(one));
     if (fill === "full" && !mayWork && !context.isPlanned)
       context.block({ key: "space", why, fix: freeUpAdvice(node.name, space.name) });

@@ -1,5 +1,5 @@
 # Counts the chunks that only a set of volumes holds, for many sets in one pass over a pool's metadata.
-# Volumes share a chunk only at the same offset (docs/facts/lvm-thin.md#the-metadata). So the pass moves a window over
+# Volumes share a chunk only at the same offset (docs/dev/facts/lvm-thin.md#the-metadata). So the pass moves a window over
 # the offsets of all volumes at once, and remembers only that window. A node that volumes share is read once.
 use strict;
 use warnings;

@@ -28,7 +28,7 @@ sub run_lvm {
     }
 }
 
-# SIGKILL in the middle of an LVM command leaves a guest's disk suspended (docs/facts/lvm-thin.md#killed-commands).
+# SIGKILL in the middle of an LVM command leaves a guest's disk suspended (docs/dev/facts/lvm-thin.md#killed-commands).
 # The command therefore shares no session, pipe or cgroup with this process, which may be killed at any time.
 sub lvm {
     my ($program, @arguments) = @_;

@@ -1,5 +1,5 @@
 # Finds the chunks in which two thin volumes differ, from the B-trees that map their chunks to the pool's. It skips the
-# subtrees that they share, whereas thin_delta loads both trees into memory (docs/facts/lvm-thin.md#the-metadata).
+# subtrees that they share, whereas thin_delta loads both trees into memory (docs/dev/facts/lvm-thin.md#the-metadata).
 use List::Util qw(min max);
 
 sub open_metadata {
@@ -123,7 +123,7 @@ sub changed_ranges {
 }
 
 # Names what a volume shows where its tree has no chunk: '' for zeros, or the device of an external origin. Only the
-# kernel's table has that for a snapshot (docs/facts/lvm-thin.md#external-origins). Any other table matches no other volume.
+# kernel's table has that for a snapshot (docs/dev/facts/lvm-thin.md#external-origins). Any other table matches no other volume.
 sub backing_of {
     my ($volume) = @_;
     my $table = output_of('dmsetup', 'table', device_name($volume->{name}));

@@ -1,4 +1,4 @@
-# Clears up after a command of ours that was killed or lost power (docs/facts/lvm-thin.md#power-failures).
+# Clears up after a command of ours that was killed or lost power (docs/dev/facts/lvm-thin.md#power-failures).
 use File::Temp ();
 
 sub repair_pool {

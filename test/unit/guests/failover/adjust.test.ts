@@ -378,7 +378,7 @@ describe("a guest that HA cannot start", () => {
       expect(sim.node("pve1").volumes.has(DISK)).toBe(true);
       expect(node.read(FAILOVERS_FILE)).toContain("its node pve3 has none of its disks");
 
-      // These are the steps of docs/failback.md.
+      // These are the steps of docs/trouble/failover-cases.md.
       const nodes = "/etc/pve/nodes";
       for (const argv of [
         ["ha-manager", "set", "100", "--state", "disabled"],

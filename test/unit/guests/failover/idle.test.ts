@@ -1,4 +1,4 @@
-/** ZFS counts a write for each disk that was in use at a power failure (docs/facts/zfs.md#writes-that-change-nothing). */
+/** ZFS counts a write for each disk that was in use at a power failure (docs/dev/facts/zfs.md#writes-that-change-nothing). */
 
 import { expect, test } from "bun:test";
 import { type Simulator, simulate } from "../../../sim/simulator.ts";

@@ -8,7 +8,7 @@ import { parseClusterFacts } from "../../../../src/model/guests/cluster-facts.ts
 import { BACKUP_LISTINGS_STATE } from "../../../../src/model/records/backup-listings.ts";
 import { RELEASES, recordedHost } from "../../../recordings/recorded.ts";
 
-/** As vzdump writes it (docs/facts/proxmox.md#backups). */
+/** As vzdump writes it (docs/dev/facts/proxmox.md#backups). */
 const begun = (id: string, archive: string) => `2025-12-20 01:00:02 INFO: Starting Backup of VM ${id} (qemu)
 2025-12-20 01:00:02 INFO: status = running
 2025-12-20 01:00:02 INFO: VM Name: web

@@ -11,7 +11,7 @@ import {
 import { newClusterConf } from "../../../../lab/pve/cluster/create.ts";
 import { RELEASES } from "../../../../lab/pve/node/release.ts";
 
-/** As docs/facts/proxmox.md#create shows it, blank line at the end included. */
+/** As docs/dev/facts/proxmox.md#create shows it, blank line at the end included. */
 const CREATED = `logging {
   debug: off
   to_syslog: yes

@@ -3,7 +3,7 @@ import fc from "fast-check";
 import { logPath } from "../../../../lab/pve/tasks/task-files.ts";
 import { formatUpid, parseUpid } from "../../../../lab/pve/tasks/upid.ts";
 
-/** From docs/facts/proxmox.md#tasks. */
+/** From docs/dev/facts/proxmox.md#tasks. */
 const SAMPLE = "UPID:pve2:00001A2B:0003C4D5:65A1B2C3:clusterjoin::root@pam:";
 
 describe("a task's identifier", () => {

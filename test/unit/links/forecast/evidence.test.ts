@@ -6,7 +6,7 @@ import { AGAIN } from "../../../../research/judge-again.ts";
 import { lossCells } from "../../../../research/stability/evidence.ts";
 import { expectedOf } from "../../../../research/stability/expected.ts";
 
-/** Real corosync's figures in docs/evidence, beside what the model says today: whoever changes it sees it here. */
+/** Real corosync's figures in docs/dev/evidence, beside what the model says today: whoever changes it sees it here. */
 describe("the forecast beside the evidence", async () => {
   const cells = lossCells.parse(await cellsIn("stability-loss"));
   const beside = cells
@@ -59,6 +59,6 @@ describe("rings, outages, bursts and endings beside the evidence", () => {
 });
 
 async function cellsIn(name: string): Promise<unknown> {
-  const text: unknown = await Bun.file(join(projectDir, `docs/evidence/${name}.json`)).json();
+  const text: unknown = await Bun.file(join(projectDir, `docs/dev/evidence/${name}.json`)).json();
   return z.object({ measured: z.object({ cells: z.unknown() }) }).parse(text).measured.cells;
 }

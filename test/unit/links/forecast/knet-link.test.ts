@@ -15,7 +15,7 @@ import {
 const link = (rttMs: number, loss = 0, jitterMs = 0) => ({ rttMs, jitterMs, pingLoss: 1 - (1 - loss) ** 2 });
 const dropping = (rttMs: number, timers: TotemTimers) => pingsThatDrop(link(rttMs), timers);
 
-// docs/facts/corosync.md#one-lost-ping: PI, PIe, and the RTT below which one lost ping drops the link (0: never).
+// docs/dev/facts/corosync.md#one-lost-ping: PI, PIe, and the RTT below which one lost ping drops the link (0: never).
 const ONE_LOST_PING = [
   { hosts: 2, pve: [750, 800, 33], upstream: [750, 800, 33] },
   { hosts: 3, pve: [781, 800, 13], upstream: [912, 1000, 58] },
@@ -58,7 +58,7 @@ describe("a knet link", () => {
     expect(dropping(50, timers)).toBe(13);
   });
 
-  // docs/facts/corosync.md#one-lost-ping: link downs in 180 s over all links, RTT 50, 1 % loss, libknet 1.25.
+  // docs/dev/facts/corosync.md#one-lost-ping: link downs in 180 s over all links, RTT 50, 1 % loss, libknet 1.25.
   test.each([
     ["pve-9", 7, 160],
     ["pve-9", 5, 47],

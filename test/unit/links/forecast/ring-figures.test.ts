@@ -6,7 +6,7 @@ import { evenMesh, inOrder, meshOf, siteMesh } from "./meshes.ts";
 const figures = (hosts: number, rttMs: number, settings = PROXMOX_DEFAULTS["pve-9"]) =>
   ringFigures(evenMesh(hosts, rttMs, 0), inOrder(hosts), settings);
 
-describe("the closed forms beside measured clusters (docs/facts/corosync.md#outages)", () => {
+describe("the closed forms beside measured clusters (docs/dev/facts/corosync.md#outages)", () => {
   // Hosts, RTT, seconds: usable after a crash, rejoin usable from..to, clean leave usable.
   test.each([
     [3, 20, 7.17, [3.1, 3.6], 0.5],
@@ -37,7 +37,7 @@ describe("the closed forms beside measured clusters (docs/facts/corosync.md#outa
     expect(joinMs.usable / 10_400).toBeCloseTo(1, 1);
   });
 
-  test("a small change in /etc/pve takes two rotations (docs/facts/proxmox.md#delays-and-stale-names)", () => {
+  test("a small change in /etc/pve takes two rotations (docs/dev/facts/proxmox.md#delays-and-stale-names)", () => {
     for (const [rttMs, measured] of [
       [50, 158],
       [100, 308],

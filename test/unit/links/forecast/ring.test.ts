@@ -32,7 +32,7 @@ describe("the ring", () => {
   });
 
   test("goes the cheap way round where the directions differ", () => {
-    // docs/facts/corosync.md#ring-and-node-ids: the cheap direction gave 31 ms, the dear one 600.
+    // docs/dev/facts/corosync.md#ring-and-node-ids: the cheap direction gave 31 ms, the dear one 600.
     const mesh = meshOf(3, (from, to) => ({ rttMs: 210, oneWayMs: to === (from + 1) % 3 ? 200 : 10 }));
     expect(rotationMs(mesh, inOrder(3))).toBe(600);
     const best = bestRing(mesh);

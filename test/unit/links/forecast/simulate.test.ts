@@ -26,7 +26,7 @@ function changesPerDay(
 const CELL_DAYS = 180 / 86_400;
 const { "pve-8": pve8, "pve-9": pve9 } = PROXMOX_DEFAULTS;
 
-describe("the simulation beside an earlier model and real corosync (docs/facts/corosync.md#simulation, libknet 1.25)", () => {
+describe("the simulation beside an earlier model and real corosync (docs/dev/facts/corosync.md#simulation, libknet 1.25)", () => {
   // RTT, settings, hosts, loss, token losses of the model there, measured membership changes, both in 180 s.
   test.each([
     [50, "pve-9", 5, 0.01, 4.9, 4],
@@ -49,7 +49,7 @@ describe("the simulation beside an earlier model and real corosync (docs/facts/c
     }
   });
 
-  // docs/facts/corosync.md#changes-under-loss, summed over RTT 50, 150, 300, both coefficients, 3, 5 and 7 hosts.
+  // docs/dev/facts/corosync.md#changes-under-loss, summed over RTT 50, 150, 300, both coefficients, 3, 5 and 7 hosts.
   test.each([
     [0.01, 23],
     [0.03, 88],
@@ -67,7 +67,7 @@ describe("the simulation beside an earlier model and real corosync (docs/facts/c
     expect(sum / measured).toBeLessThan(1.6);
   });
 
-  // docs/facts/corosync.md#simulation: hosts, RTT, then token losses an hour at 1 and 5 % with libknet >= 1.27 and
+  // docs/dev/facts/corosync.md#simulation: hosts, RTT, then token losses an hour at 1 and 5 % with libknet >= 1.27 and
   // 1.25. That model is no nearer to measured cells (factor 2.7); one an hour was a handful of events in it.
   test.each([
     [3, 50, [1.2, 1.0], [53, 95]],

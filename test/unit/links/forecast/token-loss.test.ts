@@ -1,7 +1,7 @@
 import { describe, expect, test } from "bun:test";
 import { lossesThatBreak, lossyRotation, tokenWaitMs } from "../../../../src/links/forecast/delays.ts";
 
-/** Token losses an hour by docs/facts/corosync.md#token-loss. */
+/** Token losses an hour by docs/dev/facts/corosync.md#token-loss. */
 function perHour(
   hosts: number,
   rotationMs: number,
@@ -38,7 +38,7 @@ describe("the token under loss", () => {
   });
 
   test("waits about as long as was measured with token 10000, K 10, 5 % loss, seven hosts, RTT 50", () => {
-    // docs/facts/corosync.md#changes-under-loss: mean 0.6 s, 99th percentile 2.1 s.
+    // docs/dev/facts/corosync.md#changes-under-loss: mean 0.6 s, 99th percentile 2.1 s.
     const wait = tokenWaitMs(
       175,
       980,

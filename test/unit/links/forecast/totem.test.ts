@@ -11,7 +11,7 @@ describe("corosync's timeouts", () => {
     ["pve-9", [3000, 3125, 3375, 3625, 4000]],
     ["pve-8", [3000, 3650, 4950, 6250, 8200]],
   ] as const)(
-    "of %s grow with the number of hosts (docs/facts/corosync.md#keys-and-limits)",
+    "of %s grow with the number of hosts (docs/dev/facts/corosync.md#keys-and-limits)",
     (version, tokens) => {
       const of = (hosts: number) => totemTimers(PROXMOX_DEFAULTS[version], hosts).tokenMs;
       expect([2, 3, 5, 7, 10].map(of)).toEqual([...tokens]);
@@ -30,7 +30,7 @@ describe("corosync's timeouts", () => {
     });
   });
 
-  test("follow explicit keys, and a token of 6000 as it was measured (docs/facts/corosync.md#reload-and-drift)", () => {
+  test("follow explicit keys, and a token of 6000 as it was measured (docs/dev/facts/corosync.md#reload-and-drift)", () => {
     const timers = totemTimers(totemSettings.parse({ token: 6000, token_coefficient: 125 }), 3);
     expect(timers).toMatchObject({
       tokenMs: 6125,

@@ -15,7 +15,7 @@ const seven = evenMesh(7, 300, 0);
 /** Two sites of three and two; RTT 8 ms within a site makes R 110 + a little. */
 const sites: Mesh = meshOf(5, (a, b) => ({ rttMs: a < 3 === b < 3 ? 20 / 3 : 100 }));
 
-// docs/facts/corosync.md#settings-for-long-distances: T, K, rtx, losses survived, outage survived (s), 2.2 T + 15 R
+// docs/dev/facts/corosync.md#settings-for-long-distances: T, K, rtx, losses survived, outage survived (s), 2.2 T + 15 R
 // (s).
 const EXAMPLES: [string, Mesh, number, number, number, number, number, number][] = [
   ["3 hosts, RTT 80", evenMesh(3, 80, 0), 10_000, 30, 331, 29, 8.2, 23.8],

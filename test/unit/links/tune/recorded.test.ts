@@ -17,7 +17,7 @@ describe.each(RELEASES)("a ring of three with %s", (release) => {
     expect(found.ringsFormed).toBeGreaterThanOrEqual(3);
     const conf = found.conf ?? "";
     const ring = (settings: TotemSettings) => faults([found, found, found], { conf, settings });
-    // Without times of their own the pings keep those of the ring before (docs/facts/corosync.md#keys-and-limits).
+    // Without times of their own the pings keep those of the ring before (docs/dev/facts/corosync.md#keys-and-limits).
     const wrong = ring(parseSettingsFile(conf, "corosync.conf"));
     expect(wrong.filter((words) => !words.includes("knet_ping_"))).toEqual([]);
     expect(ring(totemSettings.parse({ token: 10_000 }))[0]).toMatch(

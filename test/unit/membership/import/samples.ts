@@ -7,7 +7,7 @@ export interface Owner {
 
 /**
  * The /etc/pve of a standalone host that has one entry of every kind, in the formats that Proxmox itself writes
- * (docs/facts/proxmox.md#joining-with-guests): path below /etc/pve -> text. Among them are things that must not get
+ * (docs/dev/facts/proxmox.md#joining-with-guests): path below /etc/pve -> text. Among them are things that must not get
  * into a cluster as they are: a right on `/`, a token of root@pam, a backup job for all guests.
  */
 export function ownConfig({ node, first = 100 }: Owner): Record<string, string> {

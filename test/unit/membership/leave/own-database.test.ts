@@ -118,7 +118,7 @@ function inRoot(): Writer {
   return { ...local, run: (argv, options) => local.run(argv.map(moved) as unknown as Argv, options) };
 }
 
-/** As pmxcfs keeps it (docs/facts/proxmox.md#cluster-file-system). */
+/** As pmxcfs keeps it (docs/dev/facts/proxmox.md#cluster-file-system). */
 function makeDatabase(path: string, files: Readonly<Record<string, string>>): void {
   const db = new Database(path, { create: true });
   db.run(`create table tree (inode integer primary key not null, parent integer not null, version integer not null,

@@ -14,7 +14,7 @@ import {
   withQdevice,
 } from "../../../../src/pve/corosync/conf.ts";
 
-/** As pvecm writes it (docs/facts/proxmox.md#create), and then somebody was at it. */
+/** As pvecm writes it (docs/dev/facts/proxmox.md#create), and then somebody was at it. */
 const byHand = `# my cluster
 logging {
   debug: off

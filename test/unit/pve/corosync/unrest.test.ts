@@ -1,7 +1,7 @@
 import { expect, test } from "bun:test";
 import { countUnrest } from "../../../../src/model/unrest.ts";
 
-// These logs have no "is up", as when data brings a link up (docs/facts/corosync.md#tools-and-log-lines).
+// These logs have no "is up", as when data brings a link up (docs/dev/facts/corosync.md#tools-and-log-lines).
 const at = (s: number, text: string) => `${s}.000001 pve1 corosync[9]:   ${text}\n`;
 const downs = (...times: number[]) =>
   times.map((s) => at(s, "[KNET  ] link: host: 30 link: 0 is down")).join("");

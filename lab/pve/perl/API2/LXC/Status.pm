@@ -1,6 +1,6 @@
 package PVE::API2::LXC::Status;
 
-# The part of a container's start that needs /etc/pve (docs/facts/no-quorum.md).
+# The part of a container's start that needs /etc/pve (docs/dev/facts/no-quorum.md).
 use strict;
 use warnings;
 use PVE::LXC;

@@ -52,7 +52,7 @@ export function assertOnlyReplicas(facts: ZfsReplica, sync: InitialSync): void {
 /**
  * The stricter check for a sync that nobody has confirmed. Throws E_COPY_IN_THE_WAY for any volume with the guest's VMID
  * that is not provably its replica, because a job also deletes the volumes that an earlier job with its ID has left
- * (docs/facts/zfs.md#what-proxmox-can-build-on).
+ * (docs/dev/facts/zfs.md#what-proxmox-can-build-on).
  */
 export function assertNoLeftovers({ guest, target, disks, onTarget }: ZfsReplica): void {
   // Proxmox generates a cloud-init drive at every start.

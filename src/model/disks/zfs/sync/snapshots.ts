@@ -86,7 +86,7 @@ export async function pauseJob(cluster: Cluster, { job }: ZfsReplica): Promise<v
 
 /**
  * Gives the initial sync's newest snapshot the name that the job looks for first. Otherwise the job would prefer the
- * guest's last own snapshot, and send everything since then again (docs/facts/zfs.md#what-proxmox-can-build-on).
+ * guest's last own snapshot, and send everything since then again (docs/dev/facts/zfs.md#what-proxmox-can-build-on).
  */
 export async function nameBase(facts: ZfsReplica, job: string): Promise<void> {
   const { source, target, disks, lastSync } = facts;

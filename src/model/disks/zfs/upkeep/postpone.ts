@@ -1,5 +1,5 @@
 /**
- * Keeps Proxmox's scheduler from running a job (docs/facts/zfs.md#postponing-a-job). The job is not disabled, so migrations,
+ * Keeps Proxmox's scheduler from running a job (docs/dev/facts/zfs.md#postponing-a-job). The job is not disabled, so migrations,
  * failovers and the owner's "Schedule now" work as always, and it runs by itself a day after tailmox has last looked.
  */
 
