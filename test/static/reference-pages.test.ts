@@ -160,7 +160,7 @@ function matches(text: string, pattern: RegExp): string[] {
 
 /** The cells of the table under a heading, without its header. */
 function tableRows(page: string, heading: string): string[][] {
-  const section = page.split(/^## /m).find((text) => text.startsWith(`${heading}\n`)) ?? "";
+  const section = page.split(/^#{2,} /m).find((text) => text.startsWith(`${heading}\n`)) ?? "";
   const lines = section.split("\n").filter((line) => line.startsWith("|"));
   return lines.slice(2).map((line) => line.slice(2, -2).split(" | "));
 }
