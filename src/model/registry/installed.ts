@@ -29,3 +29,7 @@ export interface Installed {
   /** `tailmox support` includes the state file, or else the first path. It must contain no secrets and no settings of users. */
   readonly isShareable?: true;
 }
+
+/** A value of `unversioned`. */
+export const READ_BY_SCRIPT =
+  "An installed script, which may be of an earlier release, takes every line for an entry.";
