@@ -23,6 +23,7 @@ import { briefProgress } from "../setup/brief.ts";
 import { REPLACE_POOL } from "../setup/disks.ts";
 import { completeCluster, inspectStages, overviewLines, STAGES, type StageReport } from "../setup/setup.ts";
 import type { Setup } from "../setup/stage.ts";
+import { laterTestLines } from "../setup/test-failover.ts";
 import { ownLoginServer } from "../tailnet/cli/login.ts";
 import { DEFAULT_TAG, readTailnet } from "../tailnet/cli/tailnet.ts";
 import { openTailnet, type Tailnet } from "./setup-tailnet.ts";
@@ -258,8 +259,10 @@ function closing(
   const open = stages.filter(({ state }) => ["missing", "waiting", "failed", "unknown"].includes(state));
   const failed = open.filter(({ state }) => state === "failed" || state === "unknown").map(({ id }) => id);
   const outcome = dryRun ? "dry run" : open.length === 0 ? "complete" : "incomplete";
-  const next = open.length === 0 ? "tailmox status" : "tailmox setup";
-  const verdict = open.length === 0 ? "is complete" : `has ${counted(open.length, "stage")} left`;
+  const needsOwner = open.some(({ endsByItself }) => !endsByItself);
+  const next = needsOwner ? "tailmox setup" : "tailmox status";
+  const settled = open.length === 0 ? "is complete" : "finishes by itself after the initial sync";
+  const verdict = needsOwner ? `has ${counted(open.length, "stage")} left` : settled;
   return {
     outcome,
     result: { outcome, ...about, stages, next },
@@ -267,11 +270,12 @@ function closing(
       "",
       ...wrap(`The setup of "${name}" (${members.map((one) => one.name).join(", ")}) ${verdict}.`, "", ""),
       ...overviewLines(stages),
+      ...laterTestLines(stages),
       "",
       ...lines,
-      open.length === 0
-        ? "In an outage, tailmox status tells you what to do."
-        : `To continue, run on any node: ${next}`,
+      needsOwner
+        ? `To continue, run on any node: ${next}`
+        : "In an outage, tailmox status tells you what to do.",
       ...(dryRun ? [DRY_RUN] : []),
     ],
     failure:

@@ -17,6 +17,7 @@ export { type GuestRow, listReplicas, listWithSites } from "./replication/list.t
 export { replicateAutomatically } from "./replication/replicate.ts";
 export { savedSpacePart } from "./restore/saved-space.ts";
 export { readLeftPoints, restorePointsPart } from "./restore/scheduled/part.ts";
+export { requestFirstTest } from "./scheduled-tests/first-test.ts";
 export { testFailoverPart } from "./scheduled-tests/part.ts";
 export { servicesPart } from "./services-part.ts";
 export { BOOT_MS, CLONES_ARE_ISOLATED, testFailovers } from "./test-failover/test-failover.ts";

@@ -14,6 +14,7 @@ import {
   TEST_UNIT,
   type TestResult,
 } from "../model/records/scheduled-tests.ts";
+import { NO_SCHEDULE } from "../model/settings/keys.ts";
 import { nextRunMs } from "../pve/replication/schedule.ts";
 import type { Finding } from "./finding.ts";
 
@@ -24,7 +25,7 @@ export interface TestFailoverStatus {
   /** The time of the newest result, or null if there is none yet. */
   readonly time: number | null;
   readonly ageSeconds: number | null;
-  /** The VMIDs whose turn in the present round has yet to come. */
+  /** The VMIDs whose turn in the present round, or after their initial sync, has yet to come. */
   readonly waiting: readonly string[];
   readonly guests: readonly (Pick<TestResult, "guest" | "outcome" | "message"> & { readonly time: number })[];
 }
@@ -37,9 +38,17 @@ export function testFailoverStatus({ members }: InspectedCluster): TestFailoverS
   const { scheduledTests: tests, failovers } = members.find(({ here }) => here) ?? {};
   const reports = failovers?.tests ?? [];
   const recent = reports.filter(({ atMs }) => Math.abs(atMs - (reports.at(-1)?.atMs ?? 0)) < ONE_TEST_MS);
-  const byHand = [...newestResults(recent, []).values()];
-  const results = tests?.testResults.length ? tests.testResults : byHand;
-  if (!tests && results.length === 0) return null;
+  const schedule = tests && tests.nextTests.schedule !== NO_SCHEDULE ? tests.nextTests.schedule : null;
+  const { testResults = [], testQueue = [], firstTest } = tests ?? {};
+  // Setup has tested the guests of a first test that were ready at once.
+  const isFirst = (id: string) =>
+    firstTest?.guests.includes(id) && !testResults.some(({ guest }) => guest === id);
+  const results =
+    schedule !== null && testResults.length > 0
+      ? [...testResults, ...[...newestResults(recent, []).values()].filter(({ guest }) => isFirst(guest))]
+      : [...newestResults(recent, testResults).values()];
+  const waiting = [...new Set([...testQueue.map(({ guest }) => guest), ...(firstTest?.awaited ?? [])])];
+  if (schedule === null && results.length + waiting.length === 0) return null;
   const guests = results.map(({ guest, outcome, message, atMs }) => ({
     guest,
     outcome,
@@ -49,24 +58,25 @@ export function testFailoverStatus({ members }: InspectedCluster): TestFailoverS
   const time = guests.length > 0 ? Math.max(...guests.map((one) => one.time)) : null;
   const ageMs = time === null ? undefined : ageOf(1000 * time, clock.now());
   return {
-    schedule: tests?.nextTests.schedule ?? null,
+    schedule,
     time,
     ageSeconds: ageMs === undefined ? null : Math.floor(ageMs / 1000),
-    waiting: tests?.testQueue.map(({ guest }) => guest) ?? [],
+    waiting,
     guests,
   };
 }
 
 export function describeTestFailover({ schedule, time, guests, waiting }: TestFailoverStatus): string {
   const queue = waiting.length > 0 ? ` Still to be tested: ${counted(waiting.length, "guest")}.` : "";
-  if (time === null) return `No guest has had a test failover yet. The schedule is "${schedule}".${queue}`;
+  if (time === null)
+    return `No guest has had a test failover yet.${schedule === null ? "" : ` The schedule is "${schedule}".`}${queue}`;
   const details = guests.some(({ outcome }) => outcome === "skipped")
     ? " For the reasons: tailmox failover"
     : "";
   return `Last test failover: ${formatAgo(1000 * time, clock.now())}, ${countOutcomes(guests)}.${queue}${details}`;
 }
 
-function countOutcomes(guests: readonly Pick<TestResult, "outcome">[]): string {
+export function countOutcomes(guests: readonly Pick<TestResult, "outcome">[]): string {
   const count = (wanted: TestResult["outcome"]) => guests.filter(({ outcome }) => outcome === wanted).length;
   const others = (["failed", "skipped"] as const)
     .map((one) => (count(one) > 0 ? `, ${count(one)} ${one}` : ""))
@@ -110,7 +120,8 @@ export function testFailoverFindings(facts: InspectedCluster): Finding[] {
   if (!tests) return [];
   const results = tests.testResults.filter(({ guest }) => owners?.has(guest) !== false);
   const isUseless =
-    tests.testQueue.length === 0 &&
+    tests.nextTests.schedule !== NO_SCHEDULE &&
+    tests.testQueue.length + (tests.firstTest?.awaited.length ?? 0) === 0 &&
     results.every(({ outcome }) => outcome === "skipped") &&
     plannedOffline(facts).length === 0;
   // The tests wait for every node that is not away on purpose.

@@ -4,12 +4,14 @@ import { messageOf, UserError } from "../errors.ts";
 import type { Planned } from "../guests/failover/plan/place.ts";
 import { lackOfStorage, whyNotRestored } from "../guests/scheduled-tests/backups.ts";
 import { withComparison } from "../guests/scheduled-tests/compare.ts";
+import { findArrived, queueArrived } from "../guests/scheduled-tests/first-test.ts";
 import { deleteLeftovers } from "../guests/scheduled-tests/leftovers.ts";
 import { clusterObstacle, lackOfRoom, shortage } from "../guests/scheduled-tests/obstacles.ts";
 import {
   beginRound,
   dutiesOf,
   editQueued,
+  inFirstTest,
   isWanted,
   recordResults,
   resultOf,
@@ -24,6 +26,7 @@ import type { Cluster } from "../model/cluster.ts";
 import {
   FIRST_SCHEDULED_VMID,
   type QueuedTest,
+  type ScheduledTests,
   TESTS_STATE,
   type TestResult,
   testResultOf,
@@ -52,16 +55,20 @@ export async function runScheduledTests(cluster: Cluster): Promise<void> {
       own: [next],
       orphaned,
     } = await dutiesOf(cluster, cluster.here.name, tests);
+    const arrived = await findArrived(cluster, tests);
     if (isRoundDue && isFirst) await beginRound(guarded);
+    else if (arrived.length > 0) await queueArrived(guarded, tests, arrived);
     else if (orphaned.length > 0)
       await recordResults(
         guarded,
         orphaned.map(({ guest, on }) => resultOf(guest, "skipped", `${on} was offline`)),
       );
     else if (next) {
-      const last = tests?.testResults.find(({ guest }) => guest === next.guest);
-      const result = await routinely(`the setting test-failover asks for a test of guest ${next.guest}`, () =>
-        testQueued(cluster, guarded, next, last),
+      const asker = inFirstTest(tests).includes(next.guest)
+        ? "tailmox setup has asked"
+        : "the setting test-failover asks";
+      const result = await routinely(`${asker} for a test of guest ${next.guest}`, () =>
+        testQueued(cluster, guarded, next, tests),
       );
       if (!result) return;
       console.log(`guest ${result.guest} ${result.outcome}: ${result.message}`);
@@ -78,14 +85,14 @@ async function testQueued(
   cluster: Cluster,
   guarded: Cluster,
   { guest: id, attempts, comparison }: QueuedTest,
-  last: TestResult | undefined,
+  tests: ScheduledTests | undefined,
 ): Promise<TestResult | undefined> {
   const { here } = cluster;
   const skip = (why: string) => resultOf(id, "skipped", why);
   if (attempts >= MOST_ATTEMPTS) return skip(`its test on ${here.name} was interrupted ${attempts} times`);
   const config = await cluster.config();
   const guest = await findSetup(config, id);
-  if (!guest || !isWanted(guest) || guest.home === here.name)
+  if (!guest || !isWanted(guest, tests) || guest.home === here.name)
     return skip("it was moved, changed or deleted before its turn");
   const busy = await findHindrance(config, "test", guest);
   if (busy) return skip(busy.why);
@@ -110,7 +117,9 @@ async function testQueued(
   if (unrestored) return skip(unrestored);
   await begin();
   // A slow guest gets the time that it has needed, for example in a test by hand with --boot-timeout.
-  const result = await boot(cluster, planned, Math.max(BOOT_MS, 2 * (last?.startMs ?? 0)), disturbance);
+  const last = tests?.testResults.find((one) => one.guest === id);
+  const allowedMs = (inFirstTest(tests).includes(id) && tests?.firstTest?.bootMs) || BOOT_MS;
+  const result = await boot(cluster, planned, Math.max(allowedMs, 2 * (last?.startMs ?? 0)), disturbance);
   return result && withComparison(cluster, guarded, guest, { boot: result });
 }
 

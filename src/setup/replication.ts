@@ -70,6 +70,13 @@ export const replicationStage: Stage = {
   },
 };
 
+/** Whether an initial sync has stalled, or waits for its seed disk. */
+export function needsOwner(guests: readonly Protected[]): boolean {
+  return guests
+    .flatMap(({ firstCopies }) => firstCopies)
+    .some(({ fix, stage }) => fix !== null || stage === "by disk");
+}
+
 /** The setting alone protects nothing. */
 function whileAutomatic(guests: readonly Protected[], detail: string): StageState {
   const lacking = guests.filter(
@@ -80,7 +87,8 @@ function whileAutomatic(guests: readonly Protected[], detail: string): StageStat
     const named = formatGuests(lacking.map(({ guest }) => guest));
     return { state: "waiting", detail: `${detail}; for ${named}, see tailmox replicate` };
   }
-  if (guests.some(({ firstCopies }) => firstCopies.length > 0)) return { state: "waiting", detail };
+  if (guests.some(({ firstCopies }) => firstCopies.length > 0))
+    return { state: "waiting", detail, ...(!needsOwner(guests) && { endsByItself: true }) };
   const isUsed = guests.length === 0 || guests.some(({ protection }) => protection.source === "replica");
   return { state: isUsed ? "done" : "not needed", detail };
 }

@@ -42,6 +42,8 @@ export interface StageReport {
   /** "skipped" is missing, but named with --skip, or optional and not selected. "unknown" could not be looked at. */
   readonly state: StageState["state"] | "skipped" | "failed" | "unknown";
   readonly detail: string;
+  /** It is waiting, and needs no further run of setup. */
+  readonly endsByItself?: true;
   readonly error?: ReturnType<typeof detailsOf>;
 }
 
@@ -152,9 +154,14 @@ export async function inspectStages(setup: Setup, known?: Facts): Promise<StageR
   const facts = known ?? (await readFacts(setup.cluster));
   return Promise.all(
     STAGES.map(async (stage) => {
-      const { state, detail } = await inspect(stage, facts, setup);
+      const { state, detail, endsByItself } = await inspect(stage, facts, setup);
       const isSkipped = state === "missing" && setup.options.skip.includes(stage.id);
-      return { id: stage.id, state: isSkipped ? "skipped" : state, detail };
+      return {
+        id: stage.id,
+        state: isSkipped ? "skipped" : state,
+        detail,
+        ...(endsByItself && { endsByItself }),
+      };
     }),
   );
 }

@@ -40,6 +40,8 @@ export interface StageState {
   readonly detail: string;
   /** It is not missing, but is offered together with other stages, because the owner may have a better answer. */
   readonly mayImprove?: boolean;
+  /** It is waiting for something that ends without the owner. */
+  readonly endsByItself?: true;
 }
 
 export interface SetupOptions extends Consent {

@@ -2,8 +2,16 @@
 
 import { UserError } from "../errors.ts";
 import { counted, formatGuests } from "../format.ts";
-import { BOOT_MS, CLONES_ARE_ISOLATED, MISSING_DATA, testFailovers } from "../guests/index.ts";
+import {
+  BOOT_MS,
+  CLONES_ARE_ISOLATED,
+  MISSING_DATA,
+  requestFirstTest,
+  testFailovers,
+} from "../guests/index.ts";
 import { pollUntil } from "../host/run.ts";
+import { applySteps, type Step } from "../host/step.ts";
+import { agreed } from "../host/ui.ts";
 import type { Cluster } from "../model/cluster.ts";
 import { readTestFailovers } from "../model/records/failover-file.ts";
 import { sendingMs } from "../model/records/initial-syncs.ts";
@@ -13,7 +21,8 @@ import { REPLICATE_RATE, REPLICATE_WINDOW } from "../model/settings/keys.ts";
 import { siteWith } from "../model/sites/sites.ts";
 import { hasTag } from "../pve/guests/config.ts";
 import { isMeantToRun } from "../pve/guests/guest.ts";
-import { slowestRate } from "./replication.ts";
+import { alertsStage } from "./alerts.ts";
+import { needsOwner, slowestRate } from "./replication.ts";
 import { type Facts, type Protected, readFacts, type Setup, type Stage } from "./stage.ts";
 
 /** Setup waits for initial syncs that are expected to end within this time. */
@@ -22,10 +31,10 @@ const SYNC_MS = 600_000;
 export const testStage: Stage = {
   id: "test-failover",
   title: "Test failover",
-  offer: "boot isolated clones at the other site now",
+  offer: "boot isolated clones at the other site",
   outcome: () =>
-    "test the failover now: boot a clone of each guest from its replica or backup, and delete it",
-  covers: /^guest \d+$/,
+    "test the failover once the data is there: boot a clone of each guest from its replica or backup, and delete it",
+  covers: /^(?:guest \d+|later test)$/,
   onlyPredicts: true,
   notes: [CLONES_ARE_ISOLATED],
   async inspect(facts, { cluster }) {
@@ -34,8 +43,10 @@ export const testStage: Stage = {
     if (untested.length > 0)
       return { state: "missing", detail: `${named(untested)} not tested successfully` };
     if (syncing.length > 0) {
-      const state = (await endsSoon(cluster, facts, syncing)) ? "missing" : "waiting";
-      return { state, detail: `the initial sync of ${named(syncing)} has not ended` };
+      const awaited = (await cluster.state(TESTS_STATE).read())?.firstTest?.awaited ?? [];
+      return syncing.every(({ guest }) => awaited.includes(guest))
+        ? { state: "waiting", detail: `follows the initial sync of ${named(syncing)}`, endsByItself: true }
+        : { state: "missing", detail: `the initial sync of ${named(syncing)} has not ended` };
     }
     if (ready.length > 0) return { state: "done", detail: `${counted(ready.length, "guest")} started` };
     const guests = await facts.guests();
@@ -51,7 +62,8 @@ export const testStage: Stage = {
     const mapping = all.filter(({ setup }) => setup.settings.has("lxc.idmap"));
     if (mapping.length > 0)
       ui.progress.note(`To start ${named(mapping)} on another node, ${ADDS_ID_RANGES}.`);
-    const { ready } = sortOut(all);
+    const { ready, syncing } = sortOut(all);
+    if (syncing.length > 0) await leaveForLater(setup, ready, syncing);
     const untested = await untestedAmong(cluster, ready);
     const failed = [];
     for (const [name, { nodes, guests }] of outagesOf(facts, ready)) {
@@ -80,6 +92,37 @@ export const testStage: Stage = {
     );
   },
 };
+
+async function leaveForLater(
+  { cluster, options, ui }: Setup,
+  ready: readonly Protected[],
+  syncing: readonly Protected[],
+): Promise<void> {
+  const idsOf = (guests: readonly Protected[]) => guests.map(({ guest }) => guest);
+  const request = {
+    guests: idsOf([...ready, ...syncing]),
+    awaited: idsOf(syncing),
+    bootMs: options.bootTimeout,
+  };
+  const step: Step = {
+    name: "later test",
+    title: `test ${named(syncing)} in the background, when the initial sync has ended`,
+    usually: "usually 1 s",
+    do: () => requestFirstTest(cluster, request).then(() => "it follows the initial sync"),
+  };
+  const plan = { command: "setup", title: "Plan: test a failover later", steps: [step], losses: [] };
+  if (await agreed(plan, options, ui)) await applySteps(cluster.here, [step], ui.progress);
+}
+
+/** Says where the result of a test that follows the initial sync will be. */
+export function laterTestLines(
+  stages: readonly { id: string; state: string; endsByItself?: true }[],
+): string[] {
+  if (!stages.some(({ id, endsByItself }) => id === testStage.id && endsByItself)) return [];
+  return stages.some(({ id, state }) => id === alertsStage.id && state === "done")
+    ? ["The result of the test failover is sent to you like an alert."]
+    : ["tailmox status will show the result of the test failover."];
+}
 
 function named(guests: readonly Protected[]): string {
   return formatGuests(guests.map(({ guest }) => guest));
@@ -123,8 +166,7 @@ async function endsSoon(
   guests: readonly Protected[],
 ): Promise<boolean> {
   const syncs = guests.flatMap(({ firstCopies }) => firstCopies);
-  if (settings.peek(REPLICATE_WINDOW) || syncs.some(({ fix, stage }) => fix !== null || stage === "by disk"))
-    return false;
+  if (settings.peek(REPLICATE_WINDOW) || needsOwner(guests)) return false;
   const link = await slowestRate(cluster, [...sites.votes.keys()]);
   const bytes = syncs.reduce((sum, { leftBytes }) => sum + leftBytes, 0);
   return sendingMs(bytes, Math.min(link, settings.peek(REPLICATE_RATE) ?? link)) < SYNC_MS;

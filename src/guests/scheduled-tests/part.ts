@@ -13,9 +13,10 @@ import { backgroundStep, type ScheduledUnit } from "../../model/parts/runner.ts"
 import { NO_TEST_TAG, TEST_UNIT, TESTS_STATE } from "../../model/records/scheduled-tests.ts";
 import { NO_SCHEDULE, TEST_FAILOVER, TEST_HOOKSCRIPTS } from "../../model/settings/keys.ts";
 import { findTestRestores } from "./backups.ts";
+import { findArrived } from "./first-test.ts";
 import { findLeftovers, findOrphans } from "./leftovers.ts";
 import { clusterObstacle } from "./obstacles.ts";
-import { dutiesOf, editTests, isWanted } from "./round.ts";
+import { dutiesOf, editTests, isWanted, withFirstTestEnded } from "./round.ts";
 
 const UNIT: ScheduledUnit = {
   unit: TEST_UNIT,
@@ -38,10 +39,16 @@ export const testFailoverPart: Part = {
     const failed =
       tests?.testResults.flatMap(({ guest, outcome }) => (outcome === "failed" ? guest : [])) ?? [];
     const unwanted =
-      failed.length > 0 ? (await cluster.guests.list(node, failed)).filter((one) => !isWanted(one)) : [];
+      failed.length > 0
+        ? (await cluster.guests.list(node, failed)).filter((one) => !isWanted(one, tests))
+        : [];
     if (unwanted.length > 0)
       return { steps: unwanted.map(({ id }) => forgetFailure(cluster, id)), isBookkeeping: true };
-    const isDue = duties.isRoundDue || duties.own.length + duties.orphaned.length > 0;
+    // A node with an earlier release takes guests off the queue, but knows nothing of a first test.
+    if (tests && withFirstTestEnded(tests) !== tests)
+      return { steps: [endFirstTest(cluster)], isBookkeeping: true };
+    const arrived = await findArrived(cluster, tests);
+    const isDue = duties.isRoundDue || duties.own.length + duties.orphaned.length + arrived.length > 0;
     const mayTest = isDue && (await clusterObstacle(cluster)) === undefined;
     const hasLeftovers = async () =>
       (await findLeftovers(cluster, node)).length + (await findTestRestores(cluster, node)).length > 0 ||
@@ -79,6 +86,11 @@ function reschedule(cluster: Cluster, schedule: string): PartStep {
         isOff ? undefined : { testQueue: [], testResults: [], ...tests, nextTests },
       ),
   };
+}
+
+function endFirstTest(cluster: Cluster): PartStep {
+  const title = "record that the first test failover has ended";
+  return { title, do: () => editTests(cluster, title, (tests) => tests && withFirstTestEnded(tests)) };
 }
 
 function forgetFailure(cluster: Cluster, id: string): PartStep {

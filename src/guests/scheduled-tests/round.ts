@@ -62,8 +62,28 @@ export function editQueued(
   });
 }
 
-export function isWanted(guest: GuestSetup): boolean {
-  return isMeantToRun(guest) && !hasTag(guest, NO_TEST_TAG);
+/** If no guest starts at boot, the first test covers the others. */
+export function isWanted(guest: GuestSetup, tests?: ScheduledTests): boolean {
+  const isAsked = tests?.firstTest?.guests.includes(guest.id) === true;
+  return (isAsked || isMeantToRun(guest)) && !hasTag(guest, NO_TEST_TAG);
+}
+
+export function queued({ guest, node }: Planned): QueuedTest {
+  return { guest: guest.id, on: node, queuedMs: clock.now(), attempts: 0 };
+}
+
+/** The guests of a first test that has not ended. */
+export function inFirstTest(tests: ScheduledTests | undefined): readonly string[] {
+  const { guests = [], endedMs } = tests?.firstTest ?? {};
+  return endedMs === undefined ? guests : [];
+}
+
+/** Ends the first test once all of its guests have had their turn. Otherwise it returns its argument. */
+export function withFirstTestEnded(tests: ScheduledTests): ScheduledTests {
+  const { firstTest, testQueue } = tests;
+  if (!firstTest || firstTest.endedMs !== undefined || firstTest.awaited.length > 0) return tests;
+  const isOpen = testQueue.some(({ guest }) => firstTest.guests.includes(guest));
+  return isOpen ? tests : { ...tests, firstTest: { ...firstTest, endedMs: clock.now() } };
 }
 
 /** The next round counts from now, so any number of missed times gives one round. */
@@ -84,7 +104,7 @@ export async function beginRound(cluster: Cluster): Promise<void> {
   const placed: Planned[] = [];
   const results: TestResult[] = [];
   for (const node of config.members.keys()) {
-    const wanted = (await guestsOn(config, node)).filter(isWanted);
+    const wanted = (await guestsOn(config, node)).filter((one) => isWanted(one));
     const guests = wanted.filter((one) => !isWaiting(one));
     postponed.push(...wanted.filter(isWaiting).map(({ id }) => id));
     if (guests.length === 0) continue;
@@ -93,22 +113,20 @@ export async function beginRound(cluster: Cluster): Promise<void> {
     results.push(...sorted.results);
   }
   const nowMs = clock.now();
-  const fresh = placed.map(({ guest, node }) => ({
-    guest: guest.id,
-    on: node,
-    queuedMs: nowMs,
-    attempts: 0,
-  }));
+  const fresh = placed.map(queued);
   const covered = new Set([...postponed, ...[...fresh, ...results].map(({ guest }) => guest)]);
-  await recordResults(cluster, results, ({ nextTests, testQueue, testResults }) => {
+  await recordResults(cluster, results, (tests) => {
+    const { nextTests, testQueue, testResults } = tests;
+    const first = inFirstTest(tests);
     // What the last round has not reached stays in front, or a short schedule would never get to it.
-    const waiting = testQueue.filter(({ guest, on }) =>
-      fresh.some((one) => one.guest === guest && one.on === on),
+    const waiting = testQueue.filter(
+      ({ guest, on }) => first.includes(guest) || fresh.some((one) => one.guest === guest && one.on === on),
     );
     return {
+      ...tests,
       nextTests: { ...nextTests, afterMs: nowMs },
       testQueue: [...waiting, ...fresh.filter(({ guest }) => !waiting.some((one) => one.guest === guest))],
-      testResults: testResults.filter(({ guest }) => covered.has(guest)),
+      testResults: testResults.filter(({ guest }) => covered.has(guest) || first.includes(guest)),
     };
   });
 }
@@ -166,7 +184,7 @@ export async function recordResults(
   const { jobs, backupCopies } = await readClusterFacts(cluster.here);
   await editTests(cluster, "record the scheduled test failover", (current) => {
     if (!current) return undefined;
-    const { nextTests, testQueue, testResults } = prepare(current);
+    const { testQueue, testResults, ...rest } = prepare(current);
     const byGuest = new Map(testResults.map((one) => [one.guest, one]));
     for (const result of results) {
       const hasFailed = byGuest.get(result.guest)?.outcome === "failed";
@@ -175,10 +193,10 @@ export async function recordResults(
         backupCopies.some(({ guest }) => guest === result.guest);
       if (result.outcome !== "skipped" || !hasFailed || !isProtected) byGuest.set(result.guest, result);
     }
-    return {
-      nextTests,
+    return withFirstTestEnded({
+      ...rest,
       testQueue: testQueue.filter(({ guest }) => !results.some((one) => one.guest === guest)),
       testResults: [...byGuest.values()],
-    };
+    });
   });
 }

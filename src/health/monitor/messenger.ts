@@ -11,6 +11,7 @@ import type { Situation } from "../situation/schema.ts";
 import { type Answer, alertMessage, type Changes } from "./alert-message.ts";
 import { openAlerter, type Round } from "./alerter.ts";
 import { distinct, isAboutOutage, keyOf, type Watched } from "./alerts.ts";
+import { watchFirstTest } from "./first-test.ts";
 import type { OpenAlert } from "./follow-ups.ts";
 import type { History } from "./history.ts";
 import type { Channel, Message } from "./notify.ts";
@@ -30,7 +31,7 @@ interface MessengerRound extends Round {
 }
 
 export interface Outgoing {
-  readonly kind: "alert" | "reminder" | "resolution" | "weekly";
+  readonly kind: "alert" | "reminder" | "resolution" | "weekly" | "first test";
   readonly message: Message;
   readonly isFor?: (channel: Channel) => boolean;
 }
@@ -54,6 +55,7 @@ export interface Messenger {
 export function openMessenger(afterS: number, notes: Pick<History, "note" | "noted">): Messenger {
   const alerter = openAlerter(afterS, notes);
   const weekly = openWeekly(afterS, notes);
+  const firstTest = watchFirstTest(notes);
   /** While /etc/pve cannot be read, the last settings stand. */
   let settings: Settings | undefined;
 
@@ -76,6 +78,10 @@ export function openMessenger(afterS: number, notes: Pick<History, "note" | "not
       const text = `${own?.name} had no internet when it wrote this at ${utcTime(clock.now())} UTC, so the outage may be over. Before you act, run: tailmox status\n\n${message.text}`;
       messages.push({ kind: "alert", message: { ...message, text }, isFor: ({ url }) => !url });
     }
+
+    const shared = [...peers.values()].flatMap((peer) => peer.firstTestMs ?? []);
+    const tested = firstTest.round({ facts, shared, maySend: sendsFollowUps, page });
+    if (tested) messages.push({ kind: "first test", message: tested });
 
     const isDue = await weekly.isDue({
       ...{ passedS, hasInternet, maySend: sendsFollowUps, quorate: own?.quorum?.quorate ?? false },
@@ -107,7 +113,7 @@ export function openMessenger(afterS: number, notes: Pick<History, "note" | "not
       return applies ? alerter.open.find((one) => one.repeats && !isAboutOutage(one)) : undefined;
     },
     get shared() {
-      return { ...alerter.shared, weekly: weekly.shared };
+      return { ...alerter.shared, weekly: weekly.shared, firstTestMs: firstTest.toldMs };
     },
     get state() {
       return alerter.state;

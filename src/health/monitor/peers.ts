@@ -39,6 +39,8 @@ const report = z.object({
   /** Earlier releases send neither of these, and leave reminders and the weekly report to the other monitors. */
   followUps: z.record(z.string().max(400), followUpJson).optional().catch(undefined),
   weekly: weeklyJson.optional().catch(undefined),
+  /** The end of the first test failover, once its result has been sent. */
+  firstTestMs: z.number().optional().catch(undefined),
   /** Whether the node sends the heartbeat. */
   isBeating: z.boolean(),
 });
@@ -50,7 +52,7 @@ export interface Report extends Gathered, OwnAnswers {
 }
 
 export type SharedAlerts = Readonly<
-  Pick<z.infer<typeof report>, "told" | "resolved" | "affected" | "followUps" | "weekly">
+  Pick<z.infer<typeof report>, "told" | "resolved" | "affected" | "followUps" | "weekly" | "firstTestMs">
 >;
 
 /** The alerts and the heartbeat that a monitor has sent on behalf of the cluster. */

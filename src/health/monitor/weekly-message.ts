@@ -37,7 +37,7 @@ export function weeklyMessage({ cluster, figures, open, page }: Report, nowMs: n
 /** A push notification shows only so much, and a chat message ends at 2000 characters. */
 const MOST_LINES = 6;
 
-function shortened(lines: readonly string[]): readonly string[] {
+export function shortened(lines: readonly string[]): readonly string[] {
   if (lines.length <= MOST_LINES) return lines;
   return [...lines.slice(0, MOST_LINES - 1), `${lines.length - MOST_LINES + 1} more are on the dashboard.`];
 }

@@ -35,6 +35,7 @@ const INCIDENTAL = new Set([
   "rehearsals",
   "nextTests",
   "testQueue",
+  "firstTest",
   "testResults",
   "timings",
   "observers",

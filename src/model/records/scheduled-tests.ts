@@ -117,18 +117,31 @@ export function newestResults(
   return new Map(all.sort((a, b) => a.atMs - b.atMs).map((one) => [one.guest, one]));
 }
 
+/** The test that `setup` has left for the end of the initial sync. */
+const firstTestJson = z.object({
+  /** All that it covers, including those that setup has tested itself. */
+  guests: z.array(guest),
+  /** Those whose initial sync has yet to end. */
+  awaited: z.array(guest),
+  /** From --boot-timeout. */
+  bootMs: z.number().optional(),
+  endedMs: z.number().optional(),
+});
+export type FirstTest = z.output<typeof firstTestJson>;
+
 const testsJson = z.object({
   /** The next round is due at the first time of `schedule` after `afterMs`. */
   nextTests: z.object({ schedule: line, afterMs: z.number() }),
   testQueue: z.array(queuedJson),
   /** The last result of each guest. */
   testResults: z.array(resultJson),
+  firstTest: firstTestJson.optional(),
 });
 export type ScheduledTests = z.output<typeof testsJson>;
 
 const TESTS_FILE = "/etc/pve/tailmox-test-failovers.json";
 
-/** It exists while test failovers are scheduled. */
+/** It exists while test failovers are scheduled. For a first test alone, its schedule is "off". */
 export const TESTS_STATE: StateFile<ScheduledTests> = {
   path: TESTS_FILE,
   schema: testsJson,

@@ -155,7 +155,7 @@ export const CLUSTER_WIDE_FILES: readonly Installed[] = [
     names: ["/etc/pve/tailmox-test-failovers.json"],
     purpose:
       "The queue and the results of scheduled test failovers, for guests without the tag `tailmox-no-test`",
-    createdBy: "`config set test-failover`",
+    createdBy: "`config set test-failover`, and `setup` if its test has to follow the initial sync",
     removedBy: "`config unset test-failover`",
     leave: "delete",
     undo: "delete",
