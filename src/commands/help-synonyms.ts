@@ -99,7 +99,7 @@ export const SYNONYMS: Readonly<Record<string, string>> = {
   troubleshooting: "problem, debug",
   "troubleshooting logs": "log",
   "failures effects": "power, power cut, power outage, power failure, internet outage",
-  "failures fencing": "high availability",
+  "quorum ha": "high availability",
   "recovery lost quorum": "no quorum",
   "stolen-node": "theft",
   commands: "options, flags, reference, usage, accept risk",

@@ -40,7 +40,8 @@ describeLab("the manual's steps for a stolen node", () => {
 
   beforeAll(async () => {
     const page = await Bun.file(join(projectDir, "docs/trouble/recovery.md")).text();
-    blocks = [...page.matchAll(/```sh\n([^`]+)```/g)].map(([, block = ""]) => block);
+    const section = page.split("\n## ").find((one) => one.startsWith("A node is stolen\n")) ?? "";
+    blocks = [...section.matchAll(/```sh\n([^`]+)```/g)].map(([, block = ""]) => block);
 
     const third = { name: "pve3", site: "rented", tailscale: true };
     const hosts = [...scenario.hosts, third].map((host) => ({ ...host, release: "pve9" as const }));

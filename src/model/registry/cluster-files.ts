@@ -247,7 +247,8 @@ export const CLUSTER_WIDE_FILES: readonly Installed[] = [
   },
   {
     names: ["/etc/pve/tailmox-backups.json"],
-    purpose: "The [newest backups](../howto/backups.md#what-the-reports-know) that each node has found",
+    purpose:
+      "The [newest backups](../dev/behaviour/guests.md#backup-copies-and-their-records) that each node has found",
     createdBy: "`tailmox-config.service`",
     leave: "delete",
     undo: "delete",
