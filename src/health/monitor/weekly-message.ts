@@ -5,6 +5,7 @@ import { counted, formatGuests, listed } from "../../format.ts";
 import { plain } from "../../host/log.ts";
 import { WEEKLY_REPORT } from "../../model/settings/keys.ts";
 import type { Figures, GuestFigures, PoolFigures } from "../figures/schema.ts";
+import { lastTestOf } from "../figures/tests.ts";
 import type { OpenAlert } from "./follow-ups.ts";
 import type { Message } from "./notify.ts";
 
@@ -106,20 +107,16 @@ function dataOf(guests: readonly GuestFigures[], nowMs: number): string {
 }
 
 function testLines(guests: readonly GuestFigures[], nowMs: number): string[] {
-  const tested = guests.flatMap(({ guest, lastTest }) => (lastTest ? { guest, ...lastTest } : []));
   if (guests.length === 0) return [];
-  if (tested.length === 0) return ["No guest has had a test failover yet."];
-  const those = (wanted: string) => tested.flatMap(({ guest, outcome }) => (outcome === wanted ? guest : []));
-  const [passed, failed, skipped] = [those("passed"), those("failed"), those("skipped")];
+  const test = lastTestOf(guests);
+  if (!test) return ["No guest has had a test failover yet."];
+  const { time, passed, failed, skipped } = test;
   const results = [
-    `${passed.length} of ${counted(tested.length, "guest")} started`,
+    `${passed.length} of ${counted(passed.length + failed.length + skipped.length, "guest")} started`,
     ...(failed.length > 0 ? [`${formatGuests(failed)} failed`] : []),
     ...(skipped.length > 0 ? [`${skipped.length} ${skipped.length === 1 ? "was" : "were"} skipped`] : []),
   ];
-  // A guest is skipped in no time, also in weeks in which none can be tested.
-  const booted = tested.filter(({ outcome }) => outcome !== "skipped");
-  const lastS = Math.max(...(booted.length > 0 ? booted : tested).map(({ time }) => time));
-  return [`The last test failover was ${formatAgo(1_000 * lastS, nowMs)}: ${listed(results)}.`];
+  return [`The last test failover was ${formatAgo(1_000 * time, nowMs)}: ${listed(results)}.`];
 }
 
 function poolLines({ pools, poolsUnknownOn }: Figures): readonly string[] {

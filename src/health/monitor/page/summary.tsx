@@ -2,6 +2,7 @@ import type { ComponentChildren } from "preact";
 import { counted, size } from "../../../format.ts";
 import { fillPercent } from "../../figures/parts.ts";
 import type { Figures, GuestFigures } from "../../figures/schema.ts";
+import { lastTestOf } from "../../figures/tests.ts";
 import type { ClusterView } from "../view.ts";
 import { age, ago } from "./format.ts";
 import { headlineOf, type Level, leadingSituation } from "./headline.ts";
@@ -84,16 +85,15 @@ function DataTile({ guests, now }: { guests: readonly GuestFigures[]; now: numbe
 }
 
 function TestTile({ guests, now }: { guests: readonly GuestFigures[]; now: number }) {
-  const tests = guests.flatMap(({ lastTest }) => lastTest ?? []);
-  const count = (wanted: string) => tests.filter(({ outcome }) => outcome === wanted).length;
+  const test = lastTestOf(guests);
   return (
     <Tile
       href="#protection"
       title="Last test failover"
-      value={tests.length > 0 ? ago(Math.max(...tests.map(({ time }) => time)), now) : "none yet"}
-      level={count("failed") > 0 ? "danger" : undefined}
+      value={test ? ago(test.time, now) : "none yet"}
+      level={test && test.failed.length > 0 ? "danger" : undefined}
     >
-      {tests.length > 0 && `${count("passed")} of ${counted(guests.length, "guest")} started`}
+      {test && `${test.passed.length} of ${counted(guests.length, "guest")} started`}
     </Tile>
   );
 }
