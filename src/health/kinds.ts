@@ -15,6 +15,7 @@ const STAGES = [
   ["thin-pool-low", "thin-pool-full"],
   ["pool-degraded", "pool-failed"],
   ["file-system-low", "file-system-full"],
+  ["storage-low", "storage-full"],
 ];
 
 /** Each lists the forms of one problem. It has not ended when it has only taken another form, or cannot be checked. */
@@ -25,6 +26,7 @@ const FORMS = [
   ["thin-pool-low", "thin-pool-full", "thin-pool-unknown"],
   ["pool-degraded", "pool-failed", "pool-unknown"],
   ["file-system-low", "file-system-full"],
+  ["storage-low", "storage-full"],
   ["test-failover-skipped", "test-failover-overdue"],
 ];
 
@@ -45,7 +47,7 @@ const UNPROTECTING = [
   ...["unprotected", "hold-failed", "hold-stalled", "takeover-stalled", "backup-job-lost"],
   ...["guest-left-off", "restore-unfinished", "undo-unfinished", "vmid-twice"],
   ...["settings-timer", "thin-pool-unknown", "monitor-silent", "shut-out"],
-  ...["lan-changed", "site-changed"],
+  ...["lan-changed", "site-changed", "settings-deleted"],
 ];
 
 /**
@@ -76,7 +78,7 @@ const INDEPENDENT = [
   ...["split", "ran-twice", "guest-stray", "hold-failed", "disks-lost"],
   ...["changes-discarded", "changes-set-aside", "changes-unprotected"],
   ...["saved-data-costly", "certificate", "key-expires"],
-  ...["clock", "file-system-low", "file-system-full", "unit-disabled"],
+  ...["clock", "file-system-low", "file-system-full", "storage-low", "storage-full", "unit-disabled"],
   ...["tailscale-exit-node", "card-missing", "dns-unreachable", "tailnet-name-changed"],
 ];
 

@@ -24,10 +24,12 @@ import { NETWORK_UNIT } from "../model/records/network-status.ts";
 import { backupListingPart } from "./parts/backup-listing.ts";
 import { backupJobsPart } from "./parts/backups.ts";
 import { needsPart } from "./parts/boot-needs.ts";
+import { deletedSettingsPart, settingsCopyPart } from "./parts/deleted-settings.ts";
 import { locationPart } from "./parts/location.ts";
 import { removalPart } from "./parts/removal.ts";
 import { sitesPart } from "./parts/sites.ts";
 import { snippetsPart } from "./parts/snippets.ts";
+import { storageSpacePart } from "./parts/storage-space.ts";
 import { storagesPart } from "./parts/storages.ts";
 
 const MONITOR_UNITS = ["tailmox-monitor.service", "tailmox-monitor-reader.service"];
@@ -47,6 +49,9 @@ export const PARTS: readonly Part[] = [
   corosyncPart,
   masksPart,
   removalPart,
+
+  // The later parts may create the settings file again.
+  deletedSettingsPart,
 
   // A node may depend on this to come back from its next reboot.
   startPart,
@@ -87,4 +92,7 @@ export const PARTS: readonly Part[] = [
   // The records of the backups and of the space.
   backupListingPart,
   zfsSamplesPart,
+  storageSpacePart,
+
+  settingsCopyPart,
 ];

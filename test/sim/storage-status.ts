@@ -66,3 +66,15 @@ export function listStorages(node: SimNode) {
       };
     });
 }
+
+/** The lines of /etc/pve/.rrd about the node's own storages, except for its pools. Undefined for any other path. */
+export function measurementsFile(node: SimNode, path: string): string | undefined {
+  if (path !== "/etc/pve/.rrd" || !node.isMounted) return undefined;
+  const lines = sectionsIn(node.db).flatMap((section) => {
+    const isMeasured = !["zfspool", "lvmthin"].includes(section.type ?? "") && isEnabledOn(node, section.id);
+    const space = isMeasured && spaceOn(node, section);
+    const time = Math.floor(node.world.clock.trueNow() / 1000);
+    return space ? `pve-storage-9.0/${node.name}/${section.id}:${time}:${space.total}:${space.used}\n` : [];
+  });
+  return `${lines.join("")}\0`;
+}

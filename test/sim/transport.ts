@@ -26,6 +26,7 @@ import { replaceProgram } from "./programs/systemd.ts";
 import { thinStream } from "./programs/thin-streams.ts";
 import { receiveStream, sendStream } from "./programs/zfs-streams.ts";
 import { acceptsConnection, openSession, REFUSED } from "./sshd.ts";
+import { measurementsFile } from "./storage-status.ts";
 import { checkReason } from "./unattended.ts";
 import { type Call, Exit, type Process, type SimNode } from "./world.ts";
 
@@ -311,7 +312,11 @@ export function transportOf(
     run,
     spawn,
     watch,
-    text: (path) => onFiles(path, (node) => processFile(node, caller.process, path) ?? node.read(path)),
+    text: (path) =>
+      onFiles(
+        path,
+        (node) => processFile(node, caller.process, path) ?? measurementsFile(node, path) ?? node.read(path),
+      ),
     list: (path) => onFiles(path, (node) => node.list(path)),
     write: (path, content) => changeFile("write", path, Buffer.from(content).toString()),
     remove: (path) => changeFile("remove", path, undefined),

@@ -16,6 +16,10 @@ export const SETTINGS_STATE: StateFile<StoredSettings> = {
   fix: `correct the file, or give up the settings and enter them again with tailmox config set: mv ${SETTINGS_FILE} /root/`,
 };
 
+/** Each node's copy of the last usable settings file, and where it keeps that copy once the file has been deleted. */
+export const SETTINGS_COPY = "/var/lib/tailmox/settings.json";
+export const DELETED_SETTINGS = "/var/lib/tailmox/deleted-settings.json";
+
 /** Only root can read /etc/pve/priv. The web server's group can read the rest of /etc/pve. */
 const SECRETS_FILE = "/etc/pve/priv/tailmox-secrets.json";
 

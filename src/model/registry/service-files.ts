@@ -3,6 +3,7 @@ import { ATTEMPTS_STATE } from "../records/attempts.ts";
 import { HOLDS_STATE } from "../records/holds.ts";
 import { KERNEL_STATE } from "../records/network-kernel.ts";
 import { NETWORK_STATUS, ROUTES_STATE } from "../records/network-status.ts";
+import { DELETED_SETTINGS, SETTINGS_COPY } from "../records/settings.ts";
 import { APT_KEYRING, APT_SOURCES, SENT_PACKAGE, TRIAL_STATE } from "../records/upgrade.ts";
 import type { Installed } from "./installed.ts";
 
@@ -83,6 +84,16 @@ export const SERVICE_FILES: readonly Installed[] = [
     undo: "step",
     state: ROUTES_STATE,
     isShareable: true,
+  },
+  {
+    names: [SETTINGS_COPY, DELETED_SETTINGS],
+    purpose:
+      "A copy of the cluster's settings, without the secrets. If those are deleted, it is kept under the second name.",
+    createdBy: "`tailmox-config.service`",
+    removedBy: "The same service deletes the second file once the settings are restored.",
+    leave: "delete",
+    undo: "delete",
+    unversioned: "Each is an exact copy of the settings file, with that file's version.",
   },
   {
     names: ["/run/tailmox/config.json"],
