@@ -6,7 +6,7 @@ import { runOk } from "../../scripts/run-ok.ts";
 import { inNamespace } from "../fabric/in-namespace.ts";
 import { machinePrograms } from "../machines/programs.ts";
 import type { LabPlan, SitePlan } from "../plan.ts";
-import { startDaemon } from "../processes.ts";
+import { startDaemon, stopDaemon } from "../processes.ts";
 import { listensOn, untilReady } from "../tailnet/ready.ts";
 import { guestsDir } from "./host.ts";
 import { type DevicePlan, hasLans, LAN_DOMAIN, type NetworkPlan, PUBLIC_SERVER } from "./plan.ts";
@@ -24,19 +24,34 @@ export async function startLans(plan: LabPlan): Promise<void> {
 async function startSite(plan: LabPlan, site: SitePlan): Promise<void> {
   const { namespace, networks = [] } = site;
   await runOk(inNamespace(namespace, ["nft", "-f", "-"]), { input: WATCH_RULES });
-  const daemon = `router-${site.name}`;
-  const settings = join(plan.dir, `${daemon}.conf`);
-  await writeFile(settings, routerSettings(plan, site));
-  await startDaemon(plan, daemon, ["dnsmasq", "--keep-in-foreground", `--conf-file=${settings}`], {
-    namespace,
-  });
-  await untilReady(plan, daemon, listensOn("udp", 53));
+  await startRouter(plan, site, routerSettings(plan, site));
   for (const network of networks) {
     for (const device of network.devices) {
       await plugIn(site, network, device);
       await serve(plan, device);
     }
   }
+}
+
+async function startRouter(plan: LabPlan, { name, namespace }: SitePlan, settings: string): Promise<void> {
+  const daemon = `router-${name}`;
+  const file = join(plan.dir, `${daemon}.conf`);
+  await writeFile(file, settings);
+  await startDaemon(plan, daemon, ["dnsmasq", "--keep-in-foreground", `--conf-file=${file}`], { namespace });
+  await untilReady(plan, daemon, listensOn("udp", 53));
+}
+
+/**
+ * Gives a site's untagged LAN another subnet, such as "192.168.7". The router, its DHCP reservations and its names keep
+ * their last byte. Hosts, devices and guests keep their old addresses, and so does the plan.
+ */
+export async function changeSubnet(plan: LabPlan, site: SitePlan, prefix: string): Promise<void> {
+  const [lan] = site.networks ?? [];
+  if (!lan) throw new Error(`the site ${site.name} has no LAN`);
+  await stopDaemon(plan, `router-${site.name}`);
+  await runOk(["ip", "-n", site.namespace, "address", "add", `${prefix}.1/24`, "dev", lan.switch]);
+  await runOk(["ip", "-n", site.namespace, "address", "del", `${lan.gateway}/24`, "dev", lan.switch]);
+  await startRouter(plan, site, routerSettings(plan, site).replaceAll(`${lan.prefix}.`, `${prefix}.`));
 }
 
 /** The switch notes the sender of every frame, so that a test can tell whether a MAC has ever been on the LAN. */

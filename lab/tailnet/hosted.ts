@@ -96,10 +96,14 @@ export async function setCapabilities(
   await ask(plan, "POST", `/nodes/${node}/capabilities`, z.unknown(), capabilities);
 }
 
-/** Settings of the tailnet: HTTPS certificates (on at first), approval of new devices (off at first). */
+/** Settings of the tailnet: HTTPS certificates (on at first), approval of new devices (off at first), its DNS name. */
 export async function setHostedSettings(
   plan: LabPlan,
-  settings: { readonly httpsEnabled?: boolean; readonly devicesApprovalOn?: boolean },
+  settings: {
+    readonly httpsEnabled?: boolean;
+    readonly devicesApprovalOn?: boolean;
+    readonly domain?: string;
+  },
 ): Promise<void> {
   await ask(plan, "POST", "/settings", z.unknown(), settings);
 }

@@ -1,10 +1,12 @@
 import { afterAll, beforeAll, expect, test } from "bun:test";
+import { changeSubnet } from "../../lab/lan/start.ts";
+import { setHostedSettings } from "../../lab/tailnet/hosted.ts";
 import { runOk } from "../../scripts/run-ok.ts";
 import { NETWORK_FILE } from "../../src/model/records/network.ts";
 import { describeLab } from "../lab-only.ts";
 import { expectRepaired, findingsOn, untilFindings } from "./findings.ts";
 import { type Fixture, startFixture } from "./fixture.ts";
-import { eventually, siteOf, startGuest } from "./guest-lans.ts";
+import { eventually, readdress, siteOf, startGuest } from "./guest-lans.ts";
 
 /** The timer's run, without waiting for it. */
 const APPLY = "systemctl start tailmox-config.service";
@@ -19,12 +21,21 @@ describeLab("the networks change after the setup", () => {
     const text = await lab.sh("pve1", `cat ${NETWORK_FILE}`);
     return [...text.matchAll(/"subnet": ?"([^"]+)"/g)].map(([, subnet]) => subnet).sort();
   };
-  const readdress = (host: string, prefix: string, last: number) =>
-    lab.sh(
-      host,
-      `sed -i 's/address .*/address ${prefix}.${last}\\/24/; s/gateway .*/gateway ${prefix}.1/' /etc/network/interfaces
-       ip address flush dev vmbr0; ip address add ${prefix}.${last}/24 dev vmbr0; ip route replace default via ${prefix}.1`,
+  /** Whether HTTPS works for a device's present name, as the other node knows it. */
+  const opens = (from: string, device: string, port: number, domain: string) =>
+    lab.holds(
+      from,
+      `name=${device}.${domain}; tailscale status --json | grep -qF "$name." &&
+       curl --silent --fail --output /dev/null --resolve $name:${port}:$(tailscale ip -4 ${device}) https://$name:${port}/`,
     );
+  const expectPagesRepaired = async (domain: string) => {
+    for (const host of ["pve1", "pve2"]) await untilFound("pve1", `tailnet-name-changed ${host}`);
+    await expectRepaired(lab, "pve1");
+    await eventually(() => opens("pve2", "alpha", 443, domain), true);
+    // The monitor accepts the new name once its reader has seen it.
+    await eventually(() => opens("pve2", "alpha", 8017, domain), true, 180_000);
+    await eventually(() => opens("pve1", "beta", 8006, domain), true);
+  };
 
   beforeAll(async () => {
     lab = await startFixture("changed-networks", {
@@ -57,22 +68,21 @@ describeLab("the networks change after the setup", () => {
   test("the pages follow a new name in the tailnet", async () => {
     await lab.sh("pve1", "tailscale set --hostname=alpha");
     await lab.sh("pve2", "tailscale set --hostname=beta");
-    for (const host of ["pve1", "pve2"]) await untilFound("pve1", `tailnet-name-changed ${host}`);
-    await expectRepaired(lab, "pve1");
-    const open = (device: string, port: number) =>
-      `name=$(tailscale status --json | grep -o '"${device}\\.[^"]*\\."' | head -1 | tr -d '"' | sed 's/\\.$//')
-       curl --silent --fail --output /dev/null --resolve $name:${port}:$(tailscale ip -4 ${device}) https://$name:${port}/`;
-    await eventually(() => lab.holds("pve2", open("alpha", 443)), true);
-    // The monitor accepts the new name once its reader has seen it.
-    await eventually(() => lab.holds("pve2", open("alpha", 8017)), true, 180_000);
-    await eventually(() => lab.holds("pve1", open("beta", 8006)), true);
+    await expectPagesRepaired("lab.ts.net");
+  }, 400_000);
+
+  test("the pages and the certificate's renewal follow a new name of the tailnet", async () => {
+    await setHostedSettings(lab.plan, { domain: "renamed.ts.net" });
+    await expectPagesRepaired("renamed.ts.net");
+    await lab.sh("pve2", "systemctl start tailmox-certificate.service");
+    await eventually(() => opens("pve1", "beta", 8006, "renamed.ts.net"), true);
+    for (const host of ["pve1", "pve2"])
+      expect(await lab.sh(host, "tailmox status || true")).not.toContain("lab.ts.net");
   }, 400_000);
 
   test("a new subnet is recorded by the timer", async () => {
-    const router = ["ip", "-n", siteOf(lab, "pve1").namespace, "address"] as const;
-    await runOk([...router, "add", "192.168.178.1/24", "dev", "lan0"]);
-    await runOk([...router, "del", "192.168.1.1/24", "dev", "lan0"]);
-    await readdress("pve1", "192.168.178", 20);
+    await changeSubnet(lab.plan, siteOf(lab, "pve1"), "192.168.178");
+    await readdress(lab, "pve1", "192.168.178", 20);
     await untilFound("pve1", "former-lan-name pve1");
     await eventually(() => lab.sh("pve1", APPLY).then(lans), ["192.168.178.0/24", "192.168.2.0/24"]);
     await expectRepaired(lab, "pve1");
@@ -92,7 +102,7 @@ describeLab("the networks change after the setup", () => {
     await runOk(["ip", "-n", from, "link", "set", "port0", "down", "name", "port9"]);
     await runOk(["ip", "-n", from, "link", "set", "port9", "netns", to]);
     await runOk(["ip", "-n", to, "link", "set", "port9", "master", "lan0", "up"]);
-    await readdress("pve2", "192.168.178", 21);
+    await readdress(lab, "pve2", "192.168.178", 21);
     await untilFound("pve2", "dns-unreachable pve2");
     await lab.sh("pve2", "echo nameserver 192.168.178.1 > /etc/resolv.conf");
     await untilFound("pve2", "site-changed pve2");

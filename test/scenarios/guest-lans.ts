@@ -163,6 +163,15 @@ export function siteOf({ plan, host }: Fixture, node: string): SitePlan {
   return site;
 }
 
+/** Gives a node another address in a /24, whose router has the first one. */
+export function readdress({ sh }: Fixture, node: string, prefix: string, last: number): Promise<string> {
+  return sh(
+    node,
+    `sed -i 's/address .*/address ${prefix}.${last}\\/24/; s/gateway .*/gateway ${prefix}.1/' /etc/network/interfaces
+     ip address flush dev vmbr0; ip address add ${prefix}.${last}/24 dev vmbr0; ip route replace default via ${prefix}.1`,
+  );
+}
+
 /** The guest has DNS at its gateway, and reaches the internet through the router of this node's site. */
 export async function expectInternet(lab: Fixture, guest: Place, gateway: string, node: string) {
   const client = siteOf(lab, node).wan?.address ?? "";

@@ -117,8 +117,9 @@ func (t *tailnet) adminCompleteLogin(w http.ResponseWriter, r *http.Request) {
 
 func (t *tailnet) adminSettings(w http.ResponseWriter, r *http.Request) {
 	var wanted struct {
-		HTTPSEnabled *bool `json:"httpsEnabled"`
-		ApprovalOn   *bool `json:"devicesApprovalOn"`
+		HTTPSEnabled *bool   `json:"httpsEnabled"`
+		ApprovalOn   *bool   `json:"devicesApprovalOn"`
+		Domain       *string `json:"domain"`
 	}
 	if !readJSON(w, r, &wanted) {
 		return
@@ -128,6 +129,13 @@ func (t *tailnet) adminSettings(w http.ResponseWriter, r *http.Request) {
 		t.approvalOn = *wanted.ApprovalOn
 		t.mu.Unlock()
 		t.save()
+	}
+	if wanted.Domain != nil {
+		t.mu.Lock()
+		t.domain = *wanted.Domain
+		t.mu.Unlock()
+		t.save()
+		t.refresh()
 	}
 	if wanted.HTTPSEnabled != nil {
 		t.setHTTPS(*wanted.HTTPSEnabled)
@@ -155,7 +163,7 @@ func (t *tailnet) describe() []description {
 		}
 		online, _ := t.presence(m)
 		one := description{
-			ID: stableID(m.id), Name: t.nameOf(m, node.Hostinfo.Hostname()) + "." + t.domain,
+			ID: stableID(m.id), Name: t.nameOf(m, node.Hostinfo.Hostname()) + "." + t.currentDomain(),
 			Hostname: node.Hostinfo.Hostname(), Tags: node.Tags, Online: online,
 			Approved: m.approved, Expired: t.expired(m.nodeKey),
 		}

@@ -69,7 +69,7 @@ func (t *tailnet) improve(message []byte, self *member, compressed bool) ([]byte
 func (t *tailnet) improveResponse(response *tailcfg.MapResponse, self *member) {
 	now := time.Now().UTC()
 	response.ControlTime = &now
-	response.Domain = t.domain
+	response.Domain = t.currentDomain()
 	t.improveNode(response.Node, self)
 	response.Node.MachineAuthorized = self.approved
 	peers := response.Peers[:0]
@@ -91,6 +91,7 @@ func (t *tailnet) improveResponse(response *tailcfg.MapResponse, self *member) {
 	response.Peers = peers
 	response.UserProfiles = []tailcfg.UserProfile{ownerProfile, taggedProfile}
 	if response.DNSConfig != nil {
+		response.DNSConfig.Domains = []string{response.Domain}
 		response.DNSConfig.CertDomains = nil
 		if t.httpsOn() {
 			response.DNSConfig.CertDomains = []string{response.Node.Name[:len(response.Node.Name)-1]}
@@ -111,7 +112,7 @@ func (t *tailnet) userOf(m *member) tailcfg.UserProfile {
 }
 
 func (t *tailnet) improveNode(node *tailcfg.Node, m *member) {
-	node.Name = fmt.Sprintf("%s.%s.", t.nameOf(m, node.Hostinfo.Hostname()), t.domain)
+	node.Name = fmt.Sprintf("%s.%s.", t.nameOf(m, node.Hostinfo.Hostname()), t.currentDomain())
 	node.User = owner
 	if len(node.Tags) > 0 {
 		node.User = taggedDevices
@@ -153,6 +154,12 @@ func (t *tailnet) httpsOn() bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	return t.httpsEnabled
+}
+
+func (t *tailnet) currentDomain() string {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return t.domain
 }
 
 func readMessage(r io.Reader) ([]byte, error) {

@@ -17,6 +17,7 @@ import (
 type savedTailnet struct {
 	NoiseKey     key.MachinePrivate
 	DERPKey      key.NodePrivate
+	Domain       string
 	HTTPSEnabled bool
 	ApprovalOn   bool
 	Policy       *accessPolicy
@@ -61,7 +62,7 @@ func (t *tailnet) snapshot() savedTailnet {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	saved := savedTailnet{
-		NoiseKey: t.noiseKey, DERPKey: t.derpKey,
+		NoiseKey: t.noiseKey, DERPKey: t.derpKey, Domain: t.domain,
 		HTTPSEnabled: t.httpsEnabled, ApprovalOn: t.approvalOn, Policy: t.policy.Load(),
 	}
 	for _, authKey := range t.keys {
@@ -95,7 +96,7 @@ func (t *tailnet) load(ctx context.Context, f *front) error {
 	if err != nil {
 		return err
 	}
-	t.noiseKey, t.derpKey = saved.NoiseKey, saved.DERPKey
+	t.noiseKey, t.derpKey, t.domain = saved.NoiseKey, saved.DERPKey, saved.Domain
 	t.httpsEnabled, t.approvalOn = saved.HTTPSEnabled, saved.ApprovalOn
 	t.policy.Store(saved.Policy)
 	for _, authKey := range saved.Keys {

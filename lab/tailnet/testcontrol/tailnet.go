@@ -25,7 +25,6 @@ const owner tailcfg.UserID = 123
 type tailnet struct {
 	inner   *testcontrol.Server
 	baseURL string
-	domain  string
 	// stateFile holds what is to outlive the program.
 	stateFile string
 	noiseKey  key.MachinePrivate
@@ -34,6 +33,7 @@ type tailnet struct {
 
 	saving       sync.Mutex
 	mu           sync.Mutex
+	domain       string
 	tags         []string
 	httpsEnabled bool
 	approvalOn   bool
