@@ -10,6 +10,7 @@ import { BACKUPS } from "../host/host.ts";
 import { keepSecret, plain } from "../host/log.ts";
 import type { Consent, Guide } from "../host/ui.ts";
 import { QDEVICE_TAG } from "../membership/index.ts";
+import { GUEST_USERS } from "../setup/guest-network.ts";
 import type { TailnetAdmin } from "../setup/stage.ts";
 import { applyPolicy } from "../tailnet/api/change-policy.ts";
 import type { HeadscaleVersion } from "../tailnet/api/headscale.ts";
@@ -19,7 +20,7 @@ import { adminPage } from "../tailnet/cli/login.ts";
 import { type EditOptions, editPolicy } from "../tailnet/policy/edit.ts";
 import type { Features } from "../tailnet/policy/needs.ts";
 import type { Policy } from "../tailnet/policy/read-policy.ts";
-import { describeGuestAccess } from "../tailnet/policy/subnet-routers.ts";
+import { describeGuestAccess, newlyOpened } from "../tailnet/policy/subnet-routers.ts";
 import type { Dialect } from "../tailnet/policy/text.ts";
 import { assertWholePolicy, unsavedPolicy } from "../tailnet/policy/unsaved.ts";
 
@@ -32,12 +33,21 @@ export interface TailnetOptions extends Given<typeof apiFlags>, Consent {
 
 export interface Tailnet extends TailnetAdmin {
   /** Gives the policy what a new cluster needs. Returns whether the tag is new, so that this must be the first host. */
-  prepare(): Promise<boolean>;
+  prepare(own?: OwnNetwork): Promise<boolean>;
+  /** The subnets whose rules for guests the owner has saved together with those of the cluster. */
+  pastedSubnets(): readonly string[];
   plane(): ControlPlane | undefined;
   /** It is undefined if there are no credentials, and the owner has pasted none. */
   policy(): Promise<Policy | undefined>;
   /** The control server for a login. The API of Headscale is at the same URL. */
   loginServer(): string | undefined;
+}
+
+/** What the first host knows about its own network before it is in the tailnet. */
+interface OwnNetwork {
+  readonly subnets: readonly string[];
+  /** The routes that it advertises already. */
+  readonly routes: readonly string[];
 }
 
 /** What was added to the policy. It is undefined if the owner has left the policy alone, or could not be asked. */
@@ -55,6 +65,7 @@ export async function openTailnet(options: TailnetOptions, context: Screen): Pro
     return known;
   };
   let pasted: Policy | undefined;
+  let pastedSubnets: readonly string[] = [];
   const open = async () => {
     // A credential goes to the login server only if that has an API of its own.
     const isOwn = !options.apiUrl && !process.env.TAILMOX_API_URL && (await headscaleOf()) !== undefined;
@@ -63,7 +74,11 @@ export async function openTailnet(options: TailnetOptions, context: Screen): Pro
   };
   let plane = hasCredentials(options) ? await open() : undefined;
 
-  const ensure = async (featuresFor: (dialect: Dialect) => Features, decline: string): Promise<Outcome> => {
+  const ensure = async (
+    featuresFor: (dialect: Dialect) => Features,
+    decline: string,
+    own?: OwnNetwork,
+  ): Promise<Outcome> => {
     if (!plane && guide) {
       const way = await guide.pick("How should the tailnet policy get its rules?", [
         ["paste", "Show me what to paste"],
@@ -81,7 +96,8 @@ export async function openTailnet(options: TailnetOptions, context: Screen): Pro
           style: undefined,
           tests: false,
         };
-        const { text, added } = await byHand(how, loginServer, guide, screen.say);
+        const { text, added, features } = await byHand(how, own, loginServer, guide, screen.say);
+        if (own) pastedSubnets = features.guests?.subnets ?? [];
         pasted = unsavedPolicy(text, dialect);
         return added;
       }
@@ -108,10 +124,11 @@ export async function openTailnet(options: TailnetOptions, context: Screen): Pro
   return {
     keysFor,
     plane: () => plane,
+    pastedSubnets: () => pastedSubnets,
     policy: async () => (plane ? unsavedPolicy((await plane.policy()).text, plane.kind) : pasted),
     loginServer: () => loginServer ?? (plane?.kind === "headscale" ? plane.url : undefined),
-    prepare: async () =>
-      (await ensure((dialect) => newCluster(tag, dialect), "It has them already"))?.includes(
+    prepare: async (own) =>
+      (await ensure((dialect) => newCluster(tag, dialect), "It has them already", own))?.includes(
         `owner of ${tag}`,
       ) === true,
     allow: async (more) =>
@@ -147,11 +164,12 @@ async function throughApi(
 /** Throws E_NOT_AGREED unless the owner says that the new policy is saved. */
 async function byHand(
   how: EditOptions,
+  own: OwnNetwork | undefined,
   loginServer: string | undefined,
   guide: Guide,
   print: (line: string) => void,
 ) {
-  const { features, dialect } = how;
+  const { dialect } = how;
   const say = (text: string) => wrap(text, "", text.startsWith("!! ") ? "   " : "").forEach(print);
   const isHeadscale = dialect === "headscale";
   say(
@@ -159,10 +177,10 @@ async function byHand(
       ? "On the Headscale server, copy the output of headscale policy get. If there is no policy yet, paste only {}."
       : `Open ${adminPage(loginServer)}/acls, choose the JSON editor, and copy the whole policy.`,
   );
-  const { text, added } = await untilUsable(how, guide, say);
+  const { text, added, features } = await untilUsable(how, own, guide, say);
   if (added.length === 0) {
     say("The policy already has these rules.");
-    return { text, added };
+    return { text, added, features };
   }
   print("\n// ---------- The new policy begins here ----------");
   print(plain(text.trimEnd()));
@@ -176,27 +194,48 @@ async function byHand(
           "If that path is empty, set it. With policy.mode: database, run this instead: headscale policy set -f FILE"
       : "In the editor, replace the policy with the new one, and save it.",
   );
-  if (await guide.goOn("Have you saved it?")) return { text, added };
+  if (await guide.goOn("Have you saved it?")) return { text, added, features };
   throw new UserError("E_NOT_AGREED", "the new policy was not saved", {
     likely: "the answer was no",
     fix: "run tailmox setup again when you can edit the tailnet policy",
   });
 }
 
+/**
+ * Adds the rules for guests, so that the guest network needs no second paste. Subnet routers cannot be seen yet, so the
+ * rules must open nothing more even if one serves each subnet. They never cause a paste of their own.
+ */
+function withGuestRules(text: string, how: EditOptions, { subnets, routes }: OwnNetwork): Features {
+  const features = { ...how.features, guests: { subnets, users: GUEST_USERS } };
+  const possible = [
+    ...subnets.map((route) => ({ device: "", tags: [], route, isApproved: true })),
+    ...routes.map((route) => ({ device: "", tags: [features.tag], route, isApproved: false })),
+  ];
+  const isHarmless = newlyOpened(unsavedPolicy(text, how.dialect), features, possible).length === 0;
+  const isAdded = subnets.length > 0 && isHarmless && editPolicy(text, how).added.length > 0;
+  return isAdded ? features : how.features;
+}
+
 const MOST_ATTEMPTS = 3;
 
 /** A long text is easily cut off when it is copied, so the owner can try again. Throws E_POLICY_*. */
-async function untilUsable(how: EditOptions, guide: Guide, say: (text: string) => void) {
+async function untilUsable(
+  how: EditOptions,
+  own: OwnNetwork | undefined,
+  guide: Guide,
+  say: (text: string) => void,
+) {
   const { dialect } = how;
   for (let attempt = 1; ; attempt++) {
     const before = await guide.paste("the policy");
     try {
       assertWholePolicy(unsavedPolicy(before, dialect));
-      const edit = editPolicy(before, how);
+      const features = own ? withGuestRules(before, how, own) : how.features;
+      const edit = editPolicy(before, { ...how, features });
       const refused = unsavedPolicy(edit.text, dialect).problems.find(
         ({ severity }) => severity === "refused",
       );
-      if (!refused) return edit;
+      if (!refused) return { ...edit, features };
       throw new UserError("E_POLICY_REFUSED", "the control server would reject the new policy", {
         likely: refused.words,
         fix: "to see the new policy with its problems, run: tailmox tailnet policy print FILE",

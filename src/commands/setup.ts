@@ -8,6 +8,7 @@ import { UP_RISKS, upFlags } from "../cli/up-flags.ts";
 import { readPasswords, upHere } from "../cli/up-here.ts";
 import { UserError } from "../errors.ts";
 import { counted, wrap } from "../format.ts";
+import { recordApprovedSubnets } from "../guests/index.ts";
 import { parseWebhooks } from "../health/index.ts";
 import type { Host } from "../host/host.ts";
 import { quote } from "../host/ssh.ts";
@@ -21,6 +22,7 @@ import { forSetup, withSetupAdvice } from "../setup/advice.ts";
 import { protectionAfterJoin } from "../setup/before-join.ts";
 import { briefProgress } from "../setup/brief.ts";
 import { REPLACE_POOL } from "../setup/disks.ts";
+import { ownSubnets } from "../setup/guest-network.ts";
 import { completeCluster, inspectStages, overviewLines, STAGES, type StageReport } from "../setup/setup.ts";
 import type { Setup } from "../setup/stage.ts";
 import { laterTestLines } from "../setup/test-failover.ts";
@@ -143,7 +145,9 @@ async function setUp(flags: SetupFlags, secrets: Secrets, given: CommandContext)
   let isFirst = false;
   if (!isTagged && (hasCredentials(flags) || (!isPrepared && guide))) {
     screen.say(["== Tailnet", ...wrap(TAILNET_PURPOSE, "", "")].join("\n"));
-    isFirst = (await tailnet.prepare()) && flags.join === undefined;
+    const subnets = await ownSubnets(cluster);
+    const routes = login?.prefs.advertisedRoutes ?? [];
+    isFirst = (await tailnet.prepare({ subnets, routes })) && flags.join === undefined;
     screen.say("\n== Cluster");
   }
   const needsKey = !login && secrets.authKey === undefined && !flags.dryRun;
@@ -209,6 +213,8 @@ async function setUp(flags: SetupFlags, secrets: Secrets, given: CommandContext)
     `Web interface: ${web?.url ?? `https://${address?.address}:8006`}`,
     ...joined.advice.timeouts.flatMap((line) => wrap(line, "", "")),
   ];
+  const pasted = tailnet.pastedSubnets();
+  if (pasted.length > 0) await recordApprovedSubnets(await openOwnCluster(context), pasted);
   // Unlike the tailnet name, the hostname may fit several devices.
   const device = address?.dnsName.split(".")[0] || (address?.address ?? node);
   if (status.members.length === 1) return firstNode(about, nextCommand(device, flags, tailnet), lines);

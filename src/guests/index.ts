@@ -8,6 +8,12 @@ export { planMigrations } from "./migrate/migrate.ts";
 export { isMovedByTailmox } from "./migrate/older-node.ts";
 export { findMigrations, type Migration, type MigrationRequest } from "./migrate/plan.ts";
 export { enableNetwork } from "./network/enable.ts";
+export {
+  discoverOwnLans,
+  nodeLansPart,
+  readApprovedSubnets,
+  recordApprovedSubnets,
+} from "./network/node-lans.ts";
 export { networkPart } from "./network/part.ts";
 export { switchNetwork } from "./network/switch.ts";
 export { networkServicePart } from "./network/unit.ts";

@@ -2,7 +2,7 @@
 
 import { formatOld } from "../ages.ts";
 import type { ClusterFacts } from "../model/guests/cluster-facts.ts";
-import { type CardReport, cardReport, isReachable } from "../model/guests/reach.ts";
+import { type CardReport, cardReport, isReachable, whyNotReached } from "../model/guests/reach.ts";
 import { placeGuests } from "../model/placement/assess.ts";
 import {
   type Assessment,
@@ -101,11 +101,11 @@ export function reachView(assessment: Assessment) {
   if (reachable === undefined || !survives(verdictOf(assessment))) return undefined;
   const kept = cards.flatMap(({ kind, address }) => (kind === "offsite" && address) || []);
   const text = !reachable
-    ? `NOT REACHABLE: ${cards.flatMap(({ why }) => why ?? []).join("; ")}`
+    ? `NOT REACHABLE: ${whyNotReached(cards)}`
     : kept.length > 0
       ? `reachable at ${kept.join(", ")}`
       : "stays on its LAN";
-  return { isReachable: reachable, text, fixes: cards.flatMap(({ fix }) => fix ?? []) };
+  return { isReachable: reachable, text, fixes: [...new Set(cards.flatMap(({ fix }) => fix ?? []))] };
 }
 
 type Problem = Pick<Obstacle, "code" | "key" | "why" | "fix">;

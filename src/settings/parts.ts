@@ -2,6 +2,7 @@ import {
   backupCopiesPart,
   networkPart,
   networkServicePart,
+  nodeLansPart,
   replacedDisksPart,
   replicationPart,
   restorePointsPart,
@@ -72,6 +73,7 @@ export const PARTS: readonly Part[] = [
   { ...shapingPart, units: ["tailmox-bandwidth.service", "tailmox-bandwidth.path"] },
   { ...networkServicePart, units: [NETWORK_UNIT] },
   { ...networkPart, units: [NETWORK_UNIT] },
+  nodeLansPart,
 
   // Guests that have moved.
   pausesPart,

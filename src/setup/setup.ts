@@ -10,7 +10,8 @@ import { forSetup } from "./advice.ts";
 import { alertsStage } from "./alerts.ts";
 import { backupsStage } from "./backups.ts";
 import { disksStage } from "./disks.ts";
-import { networkStage, shapingStage } from "./links.ts";
+import { networkStage } from "./guest-network.ts";
+import { shapingStage } from "./links.ts";
 import { type Preview, previewStage, withConsent } from "./one-plan.ts";
 import { primarySiteStage } from "./primary-site.ts";
 import { qdeviceStage } from "./qdevice.ts";
@@ -65,7 +66,7 @@ export async function completeCluster(setup: Setup): Promise<StageReport[]> {
   const chosen = guide ? await chooseStages(allowed, setup, now, guide) : allowed;
   if (guide) await runWithOnePlan(chosen, setup, guide, failures);
   else for (const stage of chosen) await runIfMissing(stage, setup, failures);
-  return (await inspectStages(setup)).map((report): StageReport => {
+  return (await inspectStages(setup, undefined, true)).map((report): StageReport => {
     const { id, state } = report;
     const error = failures.get(id);
     if (error) return { id, state: "failed", detail: error.message, error: detailsOf(error) };
@@ -88,7 +89,7 @@ async function chooseStages(
     const follows = stage === testStage && state !== "not needed" && offered.includes(replicationStage);
     const isOpen = state === "missing" || follows;
     if (isOpen || mayImprove) offered.push(stage);
-    if (isOpen && (stage.isRecommended?.(setup) ?? true)) recommended.push(stage.id);
+    if (isOpen && ((await stage.isRecommended?.(setup)) ?? true)) recommended.push(stage.id);
   }
   const labels = offered.map(({ id, offer = "" }) => [id, offer] as const);
   const ids =
@@ -150,11 +151,12 @@ async function runIfMissing(stage: Stage, setup: Setup, failures: Failures): Pro
 }
 
 /** Says what is done and what is missing, and changes nothing. */
-export async function inspectStages(setup: Setup, known?: Facts): Promise<StageReport[]> {
+export async function inspectStages(setup: Setup, known?: Facts, isLast = false): Promise<StageReport[]> {
   const facts = known ?? (await readFacts(setup.cluster));
   return Promise.all(
     STAGES.map(async (stage) => {
-      const { state, detail, endsByItself } = await inspect(stage, facts, setup);
+      const { state, detail, endsByItself, isEnough } = await inspect(stage, facts, setup);
+      if (isLast && isEnough) return { id: stage.id, state: "done", detail };
       const isSkipped = state === "missing" && setup.options.skip.includes(stage.id);
       return {
         id: stage.id,
@@ -170,7 +172,7 @@ async function inspect(
   stage: Stage,
   facts: Facts,
   setup: Setup,
-): Promise<Omit<StageReport, "id"> & Pick<StageState, "mayImprove">> {
+): Promise<Omit<StageReport, "id"> & Pick<StageState, "mayImprove" | "isEnough">> {
   try {
     return await stage.inspect(facts, setup);
   } catch (error) {

@@ -18,7 +18,7 @@ export interface Stage {
   /** Its line in the list of stages. A stage without one only gives advice, or asks its own questions. */
   readonly offer?: string;
   /** Whether it is selected in that list at first. The default is whenever it is missing. */
-  isRecommended?(setup: Setup): boolean;
+  isRecommended?(setup: Setup): boolean | Promise<boolean>;
   /** Its line in the common plan. It stands for the steps whose names match `covers`. */
   outcome?(setup: Setup): string | Promise<string>;
   readonly covers?: RegExp;
@@ -40,6 +40,8 @@ export interface StageState {
   readonly detail: string;
   /** It is not missing, but is offered together with other stages, because the owner may have a better answer. */
   readonly mayImprove?: boolean;
+  /** What it still lacks can be added in any run, but does not keep the setup from being complete. */
+  readonly isEnough?: true;
   /** It is waiting for something that ends without the owner. */
   readonly endsByItself?: true;
 }

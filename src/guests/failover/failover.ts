@@ -30,7 +30,7 @@ import { applySteps, type Step } from "../../host/step.ts";
 import { agreed, type Progress, type Ui } from "../../host/ui.ts";
 import type { Cluster } from "../../model/cluster.ts";
 import { readClusterFacts } from "../../model/guests/cluster-facts.ts";
-import { type CardReport, cardReport, NOT_ENABLED } from "../../model/guests/reach.ts";
+import { type CardReport, cardReport, ENABLE_AFTERWARDS, NOT_ENABLED } from "../../model/guests/reach.ts";
 import type { Inspection } from "../../model/inspection/inspect.ts";
 import { type Partition, readPartitions } from "../../model/inspection/partitions.ts";
 import { assertNotShutOut } from "../../model/inspection/votes.ts";
@@ -203,7 +203,8 @@ async function failOverOnce(cluster: Cluster, options: FailoverOptions, ui: Ui):
           ...neededGuestWarnings(facts, moving),
         ];
   losses.push(...lostNotes(stopped));
-  if (placed.some(({ cards }) => cards.some(({ kind }) => kind === "disabled"))) losses.push(NOT_ENABLED);
+  const unmanaged = placed.flatMap(({ cards }) => cards).filter(({ kind }) => kind === "disabled");
+  if (unmanaged.length > 0) losses.push(unmanaged.some(({ why }) => why) ? ENABLE_AFTERWARDS : NOT_ENABLED);
   const moved = [
     ...byHa.map(({ guest }) => guest.id),
     ...earlier.flatMap((one) => (dueStart(one)?.fromPoint ? [] : one.guest)),

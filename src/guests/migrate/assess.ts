@@ -145,7 +145,16 @@ export async function readDestination(
           [...new Set(left.map(adviceFor))].join(". "),
         );
       const shown = cards.map(
-        (card): CardReach => (returning.has(card.key) ? { ...card, kind: "home" } : card),
+        (card): CardReach =>
+          returning.has(card.key)
+            ? {
+                key: card.key,
+                kind: "home",
+                bridge: card.bridge,
+                isRewired: card.isRewired,
+                address: card.address,
+              }
+            : card,
       );
       return {
         remarks: [

@@ -9,6 +9,7 @@ import type { Step } from "../../host/step.ts";
 import type { Progress } from "../../host/ui.ts";
 import { unix } from "../../host/unix-text.ts";
 import type { Cluster } from "../../model/cluster.ts";
+import { readClusterFacts } from "../../model/guests/cluster-facts.ts";
 import { dropsTunnel } from "../../model/network/facts.ts";
 import { readIsolatedGuests } from "../../model/network/isolated.ts";
 import { partSteps } from "../../model/parts/steps.ts";
@@ -20,6 +21,7 @@ import { readTailnet } from "../../tailnet/cli/tailnet.ts";
 import { checkGuestPolicy } from "../../tailnet/policy/on-nodes.ts";
 import { type Learned, learnCards, withLearned } from "./addresses.ts";
 import { readImpact } from "./enable-impact.ts";
+import { type AbsentGuest, readAbsentGuests, withAbsentGuests, withRecordedLans } from "./enable-late.ts";
 import { type Discovery, discoverLans, withLans, withLeftOut } from "./lans.ts";
 import { segmentName } from "./learn/devices.ts";
 import type { GivenLan } from "./learn/segments.ts";
@@ -47,6 +49,7 @@ interface Findings {
   /** The nodes that are online. */
   readonly nodes: readonly ReadyNode[];
   readonly discovery: Discovery;
+  readonly absent: readonly AbsentGuest[];
   readonly learned: readonly Learned[];
 }
 
@@ -82,7 +85,12 @@ export async function readEnableFacts(
   checking.ok(`"${status.name}", ${online.length} of ${counted(status.members.length, "node")} online`);
 
   const looking = progress.phase("LANs", "looking for each site's LANs and guests (usually 5 s)");
-  const discovery = await discoverLans(cluster, known, given);
+  const discovery = withRecordedLans(
+    await discoverLans(cluster, known, given),
+    await readClusterFacts(cluster.here),
+  );
+  const names = status.members.map(({ name }) => name);
+  const absent = await readAbsentGuests(cluster, names, discovery);
   const obstacles = [
     ...(status.quorate ? [] : [noQuorum(status)]),
     ...(known ? [] : await lostTable(cluster, status)),
@@ -90,11 +98,11 @@ export async function readEnableFacts(
     ...missingLans(discovery, given),
   ];
   if (obstacles.length > 0) throw refusal(obstacles);
-  const bare = withFacts(known, { nodes, discovery, learned: [] });
+  const bare = withFacts(known, { nodes, discovery, absent, learned: [] });
   const learned = await Promise.all(
     nodes.map(({ name, host }) => learnCards({ ...host, name }, bare, { probe: true, listen: false })),
   );
-  const table = withFacts(known, { nodes, discovery, learned });
+  const table = withFacts(known, { nodes, discovery, absent, learned });
   const subnets = [...new Set(table.lans.map(({ subnet }) => subnet))];
   looking.ok(
     `${counted(table.lans.length, "LAN")}, ${counted(table.cards.length, "network card")} of guests`,
@@ -104,33 +112,38 @@ export async function readEnableFacts(
   const [policy, packages, impact] = await Promise.all([
     checkGuestPolicy(readers, subnets),
     packageSteps(new Map(nodes.map(({ host }) => [host, PACKAGES])), "E_NETWORK"),
-    readImpact(
-      cluster,
-      table,
-      status.members.map(({ name }) => name),
-      nodes,
-    ),
+    readImpact(cluster, table, names, nodes),
   ]);
   const installing = [...packages, ...nodes.flatMap((node) => node.programSteps)];
-  return { status, known, nodes, discovery, learned, table, installing, impact, policy };
+  return { status, known, nodes, discovery, absent, learned, table, installing, impact, policy };
 }
 
 /** Of a disabled table, only the nodes that have not yet removed their service are left, and they keep it. */
 export function withFacts(current: NetworkTable | undefined, findings: Findings): NetworkTable {
   const addresses = Object.fromEntries(findings.nodes.map(({ name, address }) => [name, address]));
-  const { lans = [], cards = [], nodes = {}, publicAddresses, leftOut, approvedSubnets } = current ?? {};
+  const {
+    lans = [],
+    cards = [],
+    nodes = {},
+    publicAddresses,
+    leftOut,
+    approvedSubnets,
+    postponedSubnets,
+  } = current ?? {};
   const table: NetworkTable = {
     schemaVersion: 1,
     nodes: { ...nodes, ...addresses },
     ...(publicAddresses && { publicAddresses }),
     ...(leftOut && { leftOut }),
     ...(approvedSubnets && { approvedSubnets }),
+    ...(postponedSubnets && { postponedSubnets }),
     lans,
     cards,
   };
-  const { discovery, learned } = findings;
+  const { discovery, absent, learned } = findings;
   const noted = withLeftOut(table, discovery, (node) => !discovery.unreached.includes(node));
-  return learned.reduce(withLearned, withLans(noted, discovery.lans, discovery.carried));
+  const located = withAbsentGuests(withLans(noted, discovery.lans, discovery.carried), absent);
+  return learned.reduce(withLearned, located);
 }
 
 export async function checkNode(

@@ -12,6 +12,7 @@ import {
   TUNNEL_PORT,
 } from "../../model/records/network.ts";
 import type { EnableFacts } from "./enable-facts.ts";
+import { describeStaying } from "./enable-late.ts";
 import type { Discovery } from "./lans.ts";
 
 /** Such as "192.168.20.0/24 (VLAN 20)". */
@@ -36,10 +37,18 @@ export function describeReach({ lans }: NetworkTable): string[] {
   ];
 }
 
-export function warningsOf({ status, nodes, table, discovery, impact, policy }: EnableFacts): string[] {
+export function warningsOf({
+  status,
+  nodes,
+  table,
+  discovery,
+  absent,
+  impact,
+  policy,
+}: EnableFacts): string[] {
   const { cards } = table;
   const usable = cards.filter(({ refusal }) => refusal === undefined);
-  const unknown = guestsOf(usable.filter(({ address }) => address === undefined));
+  const unknown = guestsOf(usable.filter(({ address, mappedOn }) => address === undefined && !mappedOn));
   const servers = guestsOf(usable.filter(({ isDhcpServer }) => isDhcpServer));
   const several = guestsOf(usable.filter(({ hasMoreAddresses }) => hasMoreAddresses));
   const filtering = nodes.flatMap(({ name, blocksTunnel }) => (blocksTunnel ? name : [])).join(", ");
@@ -48,6 +57,7 @@ export function warningsOf({ status, nodes, table, discovery, impact, policy }: 
     ...cards.flatMap((card) => describeRefused(table, card)),
     ...discovery.skipped.map(describeSkipped),
     ...impact,
+    ...describeStaying(table, absent),
     unknown &&
       `No address is known yet for ${unknown}. It is learned while a guest runs, or you can give it: tailmox network set VMID --address ADDRESS`,
     several && `Only one address of each network card is kept, and more were seen for ${several}.`,

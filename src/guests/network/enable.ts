@@ -11,6 +11,7 @@ import { NETWORK_FILE, NETWORK_STATE, type NetworkTable, readNetwork } from "../
 import { NETWORK_UNIT } from "../../model/records/network-status.ts";
 import { withShownLock } from "../../model/shown-lock.ts";
 import { type EnableFacts, readEnableFacts, withFacts } from "./enable-facts.ts";
+import { reconnectSteps } from "./enable-late.ts";
 import { describeLans, describeReach, warningsOf } from "./enable-report.ts";
 import type { GivenLan } from "./learn/segments.ts";
 import { networkServicePart } from "./unit.ts";
@@ -41,6 +42,7 @@ export async function enableNetwork(cluster: Cluster, options: EnableOptions, ui
     // The table precedes the service, which removes itself from a node that the table does not list.
     ...(Bun.deepEquals(known, table) ? [] : [recordStep(cluster, facts)]),
     ...(serving.length > 0 ? [serviceStep(serving)] : []),
+    ...reconnectSteps(cluster, table, facts.absent),
   ];
   if (steps.length === 0) {
     await verify(cluster, facts, ui);

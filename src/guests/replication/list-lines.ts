@@ -94,7 +94,7 @@ function notesOf(
     ...syncs.map(({ target, words }) => `${target}: initial sync, ${words}`),
     ...new Set(reasons.map(({ why }) => why)),
     ...cardsOf(protection).flatMap(({ card, kind, address, why }) => {
-      if (kind === "unreachable") return `!! NOT REACHABLE there: ${why}`;
+      if (why !== null) return `!! NOT REACHABLE there: ${why}`;
       if (kind === "offsite") return `${card} stays reachable as ${address}`;
       return kind === "home" ? `${card} stays on its LAN` : [];
     }),
@@ -130,7 +130,9 @@ function summary(rows: readonly GuestRow[]): string[] {
   const partial = safe.filter(({ adjustments }) => adjustments.some(({ risky }) => risky)).length;
   const unknown = all.filter(({ verdict }) => verdict === "unknown").length;
   const unreachable = safe.filter(({ reachable }) => reachable === false).length;
-  const isDisabled = safe.some(({ network }) => network.some(({ kind }) => kind === "disabled"));
+  const isDisabled = safe.some(({ network }) =>
+    network.some(({ kind, why }) => kind === "disabled" && why === null),
+  );
   const verb = all.length === 1 ? "survives the loss of its node" : "survive the loss of their node";
   return [
     `${safe.length} of ${counted(all.length, "guest")} ${verb}.` +

@@ -10,6 +10,7 @@ import type { Cluster } from "../../model/cluster.ts";
 import { driver } from "../../model/disks/disks.ts";
 import { readClusterFacts } from "../../model/guests/cluster-facts.ts";
 import { changedSettings } from "../../model/guests/left-out.ts";
+import { whyNotReached } from "../../model/guests/reach.ts";
 import { formatAdjustments, isRisky } from "../../model/placement/assessment.ts";
 import { recordTestFailovers, UNDO } from "../../model/records/failover-file.ts";
 import {
@@ -115,6 +116,11 @@ export async function testFailovers(
     ...placed
       .filter((one) => !clonable.includes(one))
       .map(({ guest }) => `${guest.title} is not tested: only disks on ZFS or LVM-thin can be cloned`),
+    ...new Set(
+      testable.flatMap(({ cards }) =>
+        cards.flatMap(({ kind, fix }) => (fix && kind !== "unreachable" ? `Fix: ${fix}` : [])),
+      ),
+    ),
     ...notes,
   );
   const guests = left.map(
@@ -258,10 +264,15 @@ export function testGuest(
   };
 }
 
-/** A passed test must not suggest that the guest would have all of its data. */
-function formatLacking({ adjustments }: Planned): string {
-  const lacking = adjustments.filter(isRisky);
-  return lacking.length > 0 ? ` (${formatAdjustments(lacking)})` : "";
+/** A passed test must not suggest that the guest would have all of its data, or could be reached. */
+function formatLacking({ adjustments, cards }: Planned): string {
+  const why = whyNotReached(cards);
+  return [
+    formatAdjustments(adjustments.filter(isRisky)),
+    why && `NOT REACHABLE after a real failover: ${why}`,
+  ]
+    .map((text) => (text ? ` (${text})` : ""))
+    .join("");
 }
 
 function formatUntried({ tool }: GuestSetup, untried: readonly string[]): string {

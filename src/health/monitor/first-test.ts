@@ -3,6 +3,7 @@
 import { clock } from "../../host/clock.ts";
 import { plain } from "../../host/log.ts";
 import type { InspectedCluster } from "../../model/inspection/inspected.ts";
+import type { Figures } from "../figures/schema.ts";
 import { countOutcomes, lastTests } from "../test-failovers.ts";
 import type { History } from "./history.ts";
 import type { Message } from "./notify.ts";
@@ -17,13 +18,14 @@ interface Round {
   readonly shared: readonly number[];
   readonly maySend: boolean;
   readonly page: string;
+  figures(): Figures;
 }
 
 export function watchFirstTest(notes: Pick<History, "note" | "noted">) {
   let toldMs = Number(notes.noted("firstTest")) || 0;
   return {
     /** Returns the message if this node must send it now. */
-    round({ facts, shared, maySend, page }: Round): Message | undefined {
+    round({ facts, shared, maySend, page, figures }: Round): Message | undefined {
       const { guests = [], endedMs } =
         facts.members.find(({ here }) => here)?.scheduledTests?.firstTest ?? {};
       if (endedMs === undefined || endedMs === toldMs || clock.now() - endedMs > NEWS_MS) return undefined;
@@ -31,7 +33,7 @@ export function watchFirstTest(notes: Pick<History, "note" | "noted">) {
       if (!isTold && !maySend) return undefined;
       toldMs = endedMs;
       notes.note("firstTest", toldMs);
-      return isTold ? undefined : messageOf(facts, guests, page);
+      return isTold ? undefined : messageOf(facts, guests, figures(), page);
     },
     /** The end of the test whose result has been sent. */
     get toldMs() {
@@ -40,7 +42,12 @@ export function watchFirstTest(notes: Pick<History, "note" | "noted">) {
   };
 }
 
-function messageOf(facts: InspectedCluster, guests: readonly string[], page: string): Message {
+function messageOf(
+  facts: InspectedCluster,
+  guests: readonly string[],
+  figures: Figures,
+  page: string,
+): Message {
   const newest = lastTests(facts);
   const results = guests.flatMap((id) => newest.get(id) ?? []);
   const others = results.filter(({ outcome }) => outcome !== "passed");
@@ -48,6 +55,12 @@ function messageOf(facts: InspectedCluster, guests: readonly string[], page: str
     ({ guest, outcome, message }) =>
       `Guest ${guest} ${outcome === "failed" ? "failed" : "was skipped"}: ${message}.`,
   );
+  // A clone has no network, so it passes even if nobody could reach the guest.
+  for (const { guest, reach } of figures.guests ?? [])
+    if (guests.includes(guest) && reach?.isReachable === false)
+      lines.push(
+        [`Guest ${guest} would be ${reach.text}.`, ...reach.fixes.map((fix) => `Fix: ${fix}.`)].join(" "),
+      );
   const next =
     others.length === 0
       ? "The initial sync is complete, and a clone of each guest has booted on the node that would take it over."

@@ -80,7 +80,7 @@ export function openMessenger(afterS: number, notes: Pick<History, "note" | "not
     }
 
     const shared = [...peers.values()].flatMap((peer) => peer.firstTestMs ?? []);
-    const tested = firstTest.round({ facts, shared, maySend: sendsFollowUps, page });
+    const tested = firstTest.round({ facts, shared, maySend: sendsFollowUps, page, figures });
     if (tested) messages.push({ kind: "first test", message: tested });
 
     const isDue = await weekly.isDue({

@@ -15,6 +15,7 @@ import { BACKUP_COPIES_STATE, type BackupCopy } from "../records/backup-copies.t
 import { BACKUP_LISTINGS_STATE, type BackupListing } from "../records/backup-listings.ts";
 import { NETWORK_FILE, NETWORK_STATE, type NetworkTable } from "../records/network.ts";
 import { NEEDED_STATE, type RecordedNeed } from "../records/no-quorum.ts";
+import { NODE_LANS_STATE, type NodeLans } from "../records/node-lans.ts";
 import { SETTINGS_STATE } from "../records/settings.ts";
 import { type Observer, STORAGES_STATE } from "../records/storages.ts";
 import { parseSettings, type Settings } from "../settings/settings.ts";
@@ -32,6 +33,8 @@ export interface ClusterFacts {
   readonly hasNetworkFile: boolean;
   /** Why the network table cannot be used. */
   readonly networkError: UserError | undefined;
+  /** What each node has recorded while the guest network was off. */
+  readonly nodeLans: readonly NodeLans[];
   /** They do not include the secrets. */
   readonly settings: Settings;
   /** The node of each guest, by VMID. */
@@ -64,6 +67,7 @@ export const CLUSTER_FILES = {
   zones: "/etc/pve/sdn/zones.cfg",
   subnets: "/etc/pve/sdn/subnets.cfg",
   networkTable: NETWORK_FILE,
+  nodeLans: NODE_LANS_STATE.path,
   settings: SETTINGS_STATE.path,
   guestList: "/etc/pve/.vmlist",
   cephConf: "/etc/pve/ceph.conf",
@@ -91,6 +95,7 @@ export function parseClusterFacts(textOf: (path: string) => string | undefined):
     vnets: vnetsOf(sections("vnets"), sections("zones"), sections("subnets")),
     network: network?.disabled ? undefined : network,
     hasNetworkFile: textOf(NETWORK_FILE) !== undefined,
+    nodeLans: usableState(NODE_LANS_STATE, textOf(NODE_LANS_STATE.path))?.nodeLans ?? [],
     settings: parseSettings(textOf(SETTINGS_STATE.path)),
     homes: parseGuestNumbers(textOf(CLUSTER_FILES.guestList) ?? "") ?? new Map(),
     cephConf: textOf(CLUSTER_FILES.cephConf) ?? "",

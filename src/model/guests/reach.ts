@@ -21,7 +21,7 @@ export interface CardReach {
   /** Whether its setting has to change for that. */
   readonly isRewired: boolean;
   readonly address?: string | undefined;
-  /** For an unreachable card, such as "the address of net0 is not known". */
+  /** It is set for every card that is known to be unreachable, whatever its kind. Such as "the address of net0 is not known". */
   readonly why?: string;
   readonly fix?: string;
   /** What a plan says about an unmanaged card. */
@@ -50,8 +50,14 @@ export function reachOf(cards: readonly CardReach[]): ReachKind | undefined {
 
 /** Whether the guest can be reached under all of its addresses. It is undefined if tailmox cannot know. */
 export function isReachable(cards: readonly CardReach[]): boolean | undefined {
+  if (whyNotReached(cards) !== undefined) return false;
   const kind = reachOf(cards);
-  return kind === "unreachable" ? false : kind === "offsite" || kind === "home" ? true : undefined;
+  return kind === "offsite" || kind === "home" ? true : undefined;
+}
+
+/** It is undefined unless the guest is known to be unreachable under one of its addresses. */
+export function whyNotReached(cards: readonly CardReach[]): string | undefined {
+  return cards.flatMap(({ why }) => why ?? []).join("; ") || undefined;
 }
 
 /** Why a card has no network at another site, or undefined if it keeps its address there. */
@@ -86,6 +92,8 @@ export function whyRouter(
 export function formatCards(title: string, node: string, cards: readonly CardReach[]): string[] {
   return cards.flatMap(({ key, kind, bridge, isRewired, address, why, fix, note }) => {
     if (note !== undefined) return `${title}: ${note}`;
+    if (why !== undefined && kind !== "unreachable")
+      return `!! ${title} is not reachable at ${address} on ${node}, because ${why}.`;
     if (kind === "offsite")
       return `${title}: ${key} keeps the address ${address} on ${node}, isolated from that site's LAN`;
     if (kind === "unreachable")
@@ -102,3 +110,8 @@ export function formatCards(title: string, node: string, cards: readonly CardRea
 export const NOT_ENABLED =
   "Guests keep their network settings, which may not work at another site: there they are plugged into that site's LAN. " +
   "To let them keep their addresses instead: tailmox network enable";
+
+/** `network enable` needs quorum, which may come only with the failover. */
+export const ENABLE_AFTERWARDS =
+  "To make the guests with a static address reachable, run this after the failover: tailmox network enable\n" +
+  "Then add the rules for guests to the tailnet policy, which this command shows: tailmox tailnet policy print";

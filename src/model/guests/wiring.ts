@@ -3,6 +3,7 @@
  * (docs/dev/facts/guest-network.md#moving-a-guest). Only `bridge` and `tag` ever change. It is pure.
  */
 
+import { isIPv4 } from "node:net";
 import {
   type GuestConfig,
   networkCardsOf,
@@ -42,6 +43,20 @@ function isCardKey(key: string): boolean {
 
 export function bridgeOf(value: string): string | undefined {
   return propertiesOf(value).get("bridge");
+}
+
+/** A card's static IPv4 address and gateway. Proxmox applies a container's, but a VM may ignore what cloud-init offers. */
+export function configuredIp(
+  { tool, settings }: Pick<GuestConfig, "settings"> & { readonly tool: "qm" | "pct" },
+  key: string,
+) {
+  const ip = propertiesOf(settings.get(tool === "pct" ? key : key.replace("net", "ipconfig")));
+  const [, address = "", bits] = /^([\d.]+)\/([12]?\d|3[0-2])$/.exec(ip.get("ip") ?? "") ?? [];
+  const gateway = ip.get("gw") ?? "";
+  return {
+    configured: isIPv4(address) ? { address, bits: Number(bits) } : undefined,
+    gateway: isIPv4(gateway) ? gateway : undefined,
+  };
 }
 
 export function isIsolated(value: string | undefined): boolean {

@@ -39,6 +39,7 @@ const INCIDENTAL = new Set([
   "testResults",
   "timings",
   "observers",
+  "nodeLans",
   "listings",
   "replicas",
   "covered",

@@ -36,7 +36,7 @@ const subnet = z.string().refine((text) => {
 });
 
 /** One broadcast domain. Each VLAN is a LAN of its own, and two sites may use the same subnet. */
-const lanJson = z.object({
+export const lanJson = z.object({
   id: lanId,
   subnet,
   gateway: address,
@@ -107,6 +107,8 @@ const networkJson = z.object({
   newSubnets: z.array(subnet).optional(),
   /** The subnets for whose routes `setup` has seen an approver in the policy. It is empty if setup had to leave that out. */
   approvedSubnets: z.array(subnet).optional(),
+  /** The subnets that `setup` has left out of the policy, because they would have needed a second paste. */
+  postponedSubnets: z.array(subnet).optional(),
   leftOut: z.array(leftOutJson).optional(),
   lans: z.array(lanJson),
   cards: z.array(cardJson),

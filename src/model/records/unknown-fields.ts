@@ -63,6 +63,7 @@ const IDENTITIES: Readonly<Record<string, readonly string[]>> = {
   records: ["guest", "node", "atMs"],
   adjustments: ["key", "section"],
   rehearsals: ["node"],
+  nodeLans: ["node"],
   restores: ["guest", "node", "vmid"],
   routers: ["guest", "node"],
   switches: ["guest", "node"],

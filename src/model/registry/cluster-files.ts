@@ -10,6 +10,7 @@ import { LAN_STATE } from "../records/lan-move.ts";
 import { migrationState } from "../records/migration.ts";
 import { NETWORK_STATE } from "../records/network.ts";
 import { NEEDED_STATE } from "../records/no-quorum.ts";
+import { NODE_LANS_STATE } from "../records/node-lans.ts";
 import { PLANNED_ABSENCE_STATE } from "../records/planned-absence.ts";
 import { PUT_BACK_STATE } from "../records/put-back.ts";
 import { QDEVICE_STATE } from "../records/qdevice.ts";
@@ -160,6 +161,16 @@ export const CLUSTER_WIDE_FILES: readonly Installed[] = [
     leave: "delete",
     undo: "delete",
     state: TESTS_STATE,
+    isShareable: true,
+  },
+  {
+    names: ["/etc/pve/tailmox-node-lans.json"],
+    purpose:
+      "Each node's LANs while the guest network is off, and the subnets that the first policy has rules for",
+    createdBy: "`setup`, and `tailmox-config.service` if there are several sites",
+    leave: "delete",
+    undo: "delete",
+    state: NODE_LANS_STATE,
     isShareable: true,
   },
   {

@@ -2,6 +2,7 @@ import { resolveIn } from "../../../src/model/hosts-file.ts";
 import { Database, MASTER_CONF } from "../database.ts";
 import type { Call, Program, SimNode, World } from "../world.ts";
 import { bootState } from "./pve-guests.ts";
+import { routesOf } from "./routes.ts";
 import { isActive, startUnit, stopUnit } from "./systemd.ts";
 
 /*
@@ -16,6 +17,8 @@ const UNITS = "/etc/systemd/system";
 
 /** The conditions of a join. A test changes them at any time. */
 export interface Joins {
+  /** The hosts' LANs can be discovered, as the guest network does it. */
+  showsLans: boolean;
   /** A joining host's corosync reaches nobody, so `pvecm add` waits for quorum forever. */
   isCorosyncBlocked: boolean;
   freeBytes: number;
@@ -36,7 +39,7 @@ export const hostState = () => ({
 
 /** Gives each host a root key that its own /etc/pve accepts. */
 export function simulateJoins(world: World): Joins {
-  const joins = { isCorosyncBlocked: false, freeBytes: 1e10, tasks: [] };
+  const joins = { showsLans: false, isCorosyncBlocked: false, freeBytes: 1e10, tasks: [] };
   worlds.set(world, joins);
   for (const node of world.nodes) {
     node.write("/root/.ssh/id_rsa.pub", `${rootKeyOf(node)} root@${node.name}\n`);
@@ -197,7 +200,10 @@ const PROGRAMS: Record<string, Program> = {
     node.isLocalMode = true;
     return new Promise(() => undefined);
   },
-  tailscale: ({ args }) => (args[0] === "debug" ? "{}" : undefined),
+  tailscale({ world, node, args }) {
+    const isKnown = worlds.get(world)?.showsLans && routesOf(world).advertised.has(node);
+    return args[0] === "debug" && !isKnown ? "{}" : undefined;
+  },
   journalctl({ node, args }) {
     const { published } = node.remember(hostState);
     return args.includes("pve-cluster") ? `resolved node name '${node.name}' to '${published}'\n` : undefined;
@@ -218,8 +224,10 @@ const PROGRAMS: Record<string, Program> = {
   getent: ({ node, args }) => `${resolve(node, args[1]) ?? ""}\n`,
   date: ({ world }) => `${world.seconds}\n`,
   df: ({ world }) => `Avail\n${worlds.get(world)?.freeBytes}\n`,
-  ip: ({ world, args }) =>
-    world.routers.size > 0 && /^(?:neigh|route)$/.test(args[1] ?? "") ? undefined : "",
+  ip({ world, args }) {
+    if (worlds.get(world)?.showsLans && !/^-json (?:neigh|route get)/.test(args.join(" "))) return undefined;
+    return world.routers.size > 0 && /^(?:neigh|route)$/.test(args[1] ?? "") ? undefined : "";
+  },
   ...Object.fromEntries(["ss", "who", "timedatectl", "sshd"].map((name) => [name, () => ""])),
 };
 

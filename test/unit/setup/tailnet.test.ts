@@ -43,6 +43,26 @@ const pasting = (texts: string[], isSaved = true) =>
   }) as Partial<Guide>;
 
 describe("by hand", () => {
+  test("the first paste has the rules for guests only if they open nothing more, and they cause no paste", async () => {
+    server = await makeTailnet();
+    const subnets = ["192.168.1.0/24"];
+    const paste = async (text: string, routes: string[] = []) => {
+      const { tailnet, policy } = await open({}, pasting([text]));
+      await tailnet.prepare({ subnets, routes });
+      expect(policy().includes("192.168.1.0/24")).toBe(tailnet.pastedSubnets().length > 0);
+      return { pasted: tailnet.pastedSubnets(), policy: policy() };
+    };
+    const fresh = await paste(DEFAULT_POLICY);
+    expect(fresh.pasted).toEqual(subnets);
+    expect(await server.plane().validatePolicy(fresh.policy)).toEqual([]);
+    // The approver would also approve the LAN that this host advertises.
+    const asRouter = await paste(DEFAULT_POLICY, subnets);
+    expect(asRouter.pasted).toEqual([]);
+    expect(await paste(asRouter.policy)).toEqual({ pasted: [], policy: "" });
+    const narrow = '{"grants": [{"src": ["autogroup:admin"], "dst": ["*"], "ip": ["*"]}]}';
+    expect((await paste(narrow)).pasted).toEqual([]);
+  });
+
   test("it prints the owner's policy with the cluster's rules, and asks again after a paste that is cut off", async () => {
     server = await makeTailnet();
     const { tailnet, shown, policy } = await open(

@@ -18,8 +18,13 @@ import type { SimNode } from "../../sim/world.ts";
 import { beaconOn, skipForecast } from "../membership/up/simulated.ts";
 import { owner } from "./simulated.ts";
 
-export function prepareSetup(sim: Simulator): void {
-  simulateJoins(sim);
+/** With `showsLans`, the first paste has the rules for guests, and the guest network can be enabled. */
+export function prepareSetup(sim: Simulator, { showsLans = false } = {}): void {
+  simulateJoins(sim).showsLans = showsLans;
+  if (showsLans)
+    sim.interceptors.push((line) =>
+      /dpkg-query .*(?:nftables|dnsmasq-base|conntrack)$/.test(line) ? { stdout: "installed" } : undefined,
+    );
   skipForecast(sim);
   serveDashboards(sim);
   simulateLinks(sim, { only: /^(?:tc|measure|cat -- \/sys|systemctl|corosync-cmap|sysctl)/ });

@@ -1,4 +1,4 @@
-import { isIPv4 } from "node:net";
+import { configuredIp } from "../../../model/guests/wiring.ts";
 import { type GuestConfig, isSet, networkCardsOf, propertiesOf } from "../../../pve/guests/config.ts";
 import type { GuestId } from "../../../pve/guests/guest.ts";
 
@@ -14,7 +14,7 @@ export interface Plug {
   readonly hasTrunks: boolean;
   /** The device on the node that leads to it. It exists only while the guest runs. */
   readonly port: string;
-  /** Its static IPv4 address. Proxmox applies a container's, but a VM may ignore what cloud-init offers. */
+  /** See `configuredIp`. */
   readonly configured: { readonly address: string; readonly bits: number } | undefined;
   readonly gateway: string | undefined;
 }
@@ -27,9 +27,6 @@ export function plugsOf({ id, tool, settings }: Guest): Plug[] {
     const [{ bridge, mac } = {}] = networkCardsOf({ settings: new Map([[key, value]]) });
     if (number === undefined || bridge === undefined || mac === undefined) return [];
     const card = propertiesOf(value);
-    const ip = tool === "pct" ? card : propertiesOf(settings.get(`ipconfig${number}`));
-    const [, address = "", bits] = /^([\d.]+)\/([12]?\d|3[0-2])$/.exec(ip.get("ip") ?? "") ?? [];
-    const gateway = ip.get("gw") ?? "";
     return {
       guest: id,
       key,
@@ -38,8 +35,7 @@ export function plugsOf({ id, tool, settings }: Guest): Plug[] {
       vlan: Number(card.get("tag")) || undefined,
       hasTrunks: card.has("trunks"),
       port: `${tool === "pct" ? "veth" : "tap"}${id}i${number}`,
-      configured: isIPv4(address) ? { address, bits: Number(bits) } : undefined,
-      gateway: isIPv4(gateway) ? gateway : undefined,
+      ...configuredIp({ tool, settings }, key),
     };
   });
 }

@@ -6,7 +6,7 @@ import { type Candidate, isRecordedIn, type Obstacle } from "./segments.ts";
 import { isHostOf } from "./subnet.ts";
 import type { Member } from "./survey.ts";
 
-const MOST_LANS = 250;
+export const MOST_LANS = 250;
 /** VRRP, CARP and HSRP use the same MAC addresses at every site (RFC 5798, RFC 2281). */
 const VIRTUAL_ROUTER = /^00:00:(?:5e|0c):/;
 

@@ -21,6 +21,7 @@ import {
 import { NETWORK_UNIT } from "../../records/network-status.ts";
 import type { Context } from "./context.ts";
 import { mappingFor, noteVnet, notIncluded, type Refusal, whyNotKept, whySiteBound } from "./site-bound.ts";
+import { strandedByPolicy, strandedWithoutTable } from "./stranded-card.ts";
 
 type Plug =
   /** `value` is the card's setting on the node. */
@@ -57,7 +58,7 @@ export function choosePlug(context: Context, key: string, value: string, own: st
     const mapping = mappingFor(context, mappedValue(value, named, card), named);
     return { obstacle: { ...refusal, ...(mapping && { mapping }) } };
   }
-  if (!table) return plug("disabled", value);
+  if (!table) return plug("disabled", value, strandedWithoutTable(context, key, value, own));
   if (!card) {
     const note = noteVnet(context, table, key, value);
     return plug("unmanaged", value, note === undefined ? {} : { note });
@@ -79,7 +80,7 @@ export function choosePlug(context: Context, key: string, value: string, own: st
   const problem = whyUnreachable(guest.id, key, entry);
   return plug(problem ? "unreachable" : "offsite", valueOn(card, node.name), {
     address: entry?.address,
-    ...problem,
+    ...(problem ?? strandedByPolicy(table, lan)),
   });
 }
 
