@@ -15,6 +15,7 @@ import { awayIn } from "../model/planned-absence.ts";
 import { readLanState } from "../model/records/lan-move.ts";
 import type { ClusterStatus } from "../pve/types.ts";
 import { applyAfterJoin } from "../settings/change.ts";
+import { keepTriedKernel } from "../upgrade/index.ts";
 import { VERSION } from "../version.ts";
 import type { Given } from "./command.ts";
 import { readSecretFile } from "./flags.ts";
@@ -72,6 +73,8 @@ export async function upHere(
   const { host, progress, gate, journal, ask } = context;
   const here = await ownHost(gate, journal);
   const options = upOptions(flags, secrets);
+  // After the reboot that `setup` has made, the owner may continue with `up`.
+  if (!flags.dryRun) await keepTriedKernel(host, progress);
   const isOnLan = !flags.staging && flags.join === undefined && (await readLanState(here, here.name));
   const moved = isOnLan && (await moveOntoTailnet(here, { ...options, flags: formatFlags(flags) }, context));
   if (moved && !moved.isDone) {

@@ -1,4 +1,5 @@
 import { z } from "zod";
+import { typedCommand } from "../cli/argv.ts";
 import { defineCommand, type Flags, type Given, readFlags } from "../cli/command.ts";
 import { duration, readAuthKey, readSecretFile, riskFlag } from "../cli/flags.ts";
 import { assertRoot, errorLines } from "../cli/report-error.ts";
@@ -17,17 +18,19 @@ import { logInOverSsh, parseTarget } from "../membership/index.ts";
 import { assertSiteHosts } from "../membership/up/site.ts";
 import { RISKS } from "../membership/up/types.ts";
 import { readLocalNode } from "../pve/node.ts";
-import type { ClusterStatus } from "../pve/types.ts";
+import { type ClusterStatus, isAlone, type Membership } from "../pve/types.ts";
 import { forSetup, withSetupAdvice } from "../setup/advice.ts";
 import { protectionAfterJoin } from "../setup/before-join.ts";
 import { briefProgress } from "../setup/brief.ts";
 import { REPLACE_POOL } from "../setup/disks.ts";
 import { ownSubnets } from "../setup/guest-network.ts";
+import { type KernelOutcome, offerKernel } from "../setup/kernel.ts";
 import { completeCluster, inspectStages, overviewLines, STAGES, type StageReport } from "../setup/setup.ts";
 import type { Setup } from "../setup/stage.ts";
 import { laterTestLines } from "../setup/test-failover.ts";
 import { ownLoginServer } from "../tailnet/cli/login.ts";
 import { DEFAULT_TAG, readTailnet } from "../tailnet/cli/tailnet.ts";
+import { keepTriedKernel } from "../upgrade/index.ts";
 import { openTailnet, type Tailnet } from "./setup-tailnet.ts";
 
 const STAGE_IDS = STAGES.map(({ id }) => id);
@@ -129,11 +132,17 @@ async function setUp(flags: SetupFlags, secrets: Secrets, given: CommandContext)
   const progress = withSetupAdvice(flags.dryRun ? given.progress : briefProgress(given));
   const context = { ...given, progress, guide, ask: given.guide };
   const { host, screen } = context;
+  const say = (...lines: readonly string[]) => screen.say(lines.join("\n"));
   // This refuses a machine that is no Proxmox host before the tailnet is changed.
   await readLocalNode(host);
   const cluster = await openOwnCluster(context);
   // `upHere` repairs a host whose /etc/pve is down after a rename or an interrupted run, or else reports that.
   const [own, before] = await Promise.all([readTailnet(host), cluster.membership().catch(() => undefined)]);
+  if (before && isAlone(before)) {
+    if (!flags.dryRun) await keepTriedKernel(host, progress);
+    const kernel = await offerKernel({ cluster, guide, ui: context, say, isDryRun: flags.dryRun });
+    if (kernel) return beforeReboot(cluster.here.name, before, kernel);
+  }
   const login =
     own.kind === "answers" && !["NeedsLogin", "NoState"].includes(own.status.state) ? own : undefined;
   const loginServer = flags.loginServer ?? ownLoginServer(login?.prefs.loginServer);
@@ -176,7 +185,7 @@ async function setUp(flags: SetupFlags, secrets: Secrets, given: CommandContext)
       acceptRisks: flags.acceptRisk,
       loginTimeoutMs: flags.loginTimeout,
     },
-    say: (...lines) => screen.say(lines.join("\n")),
+    say,
     fail(error) {
       screen.fail();
       screen.say(errorLines(error).slice(0, -1).join("\n"));
@@ -233,6 +242,18 @@ function nextCommand(device: string, { tag }: SetupFlags, tailnet: Tailnet): str
     ...(tag === DEFAULT_TAG ? [] : ["--tag", tag]),
   ];
   return ["tailmox setup --join", device, ...flags.map(quote)].join(" ");
+}
+
+function beforeReboot(node: string, membership: Membership, outcome: KernelOutcome): Done {
+  const cluster = membership.kind === "member" ? membership.cluster.name : null;
+  const next = `tailmox ${typedCommand()}`;
+  const reboot =
+    outcome === "rebooting" ? [`${node} reboots in 10 s.`] : [`Next, reboot ${node}:`, "  reboot"];
+  return {
+    outcome,
+    result: { outcome, node, cluster, stages: [], next },
+    lines: ["", ...reboot, "When it is back, continue with:", `  ${next}`],
+  };
 }
 
 function firstNode(

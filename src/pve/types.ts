@@ -46,6 +46,11 @@ export type Membership =
       readonly running?: number;
     };
 
+/** Whether a host is standalone, or the only node of its cluster. */
+export function isAlone(membership: Membership): boolean {
+  return membership.kind === "standalone" || membership.cluster.members.length === 1;
+}
+
 /** Compares names without case, because Tailscale converts them to lower case and Proxmox does not. */
 export function sameName(a: string, b: string): boolean {
   return a.toLowerCase() === b.toLowerCase();

@@ -3,15 +3,18 @@
 import { problemsOf, UserError } from "../errors.ts";
 import type { Phase, Progress } from "../host/ui.ts";
 
-function inSetupTerms(text: string): string {
-  return text.replace(/\btailmox up\b(?! (?:HOST|--to-lan|--staging|--service)\b)/g, "tailmox setup");
+const UP = /\btailmox up\b(?! (?:HOST|--to-lan|--staging|--service)\b)/g;
+
+function inSetupTerms(text: string, command = UP): string {
+  return text.replace(command, "tailmox setup");
 }
 
-export function forSetup(error: UserError): UserError {
+/** `command` matches the command whose steps have failed. */
+export function forSetup(error: UserError, command = UP): UserError {
   const reworded = ({ code, message, likely, fix, cause }: UserError, others: UserError[] = []) =>
-    new UserError(code, inSetupTerms(message), {
-      likely: inSetupTerms(likely),
-      fix: inSetupTerms(fix),
+    new UserError(code, inSetupTerms(message, command), {
+      likely: inSetupTerms(likely, command),
+      fix: inSetupTerms(fix, command),
       cause,
       others,
     });
@@ -23,16 +26,17 @@ export function forSetup(error: UserError): UserError {
 }
 
 export function withSetupAdvice(progress: Progress): Progress {
+  const reword = (lines: readonly string[]) => lines.map((line) => inSetupTerms(line));
   const warning = <Line extends Pick<Phase, "warn">>(line: Line): Line => ({
     ...line,
     warn: (message: string) => line.warn(inSetupTerms(message)),
   });
   return {
     ...progress,
-    note: (...lines) => progress.note(...lines.map(inSetupTerms)),
+    note: (...lines) => progress.note(...reword(lines)),
     phase: (name, status) => warning(progress.phase(name, inSetupTerms(status))),
     step: (...shown) => warning(progress.step(...shown)),
     plan: (title, steps, losses, risks) =>
-      progress.plan(title, steps, losses.map(inSetupTerms), risks?.map(inSetupTerms)),
+      progress.plan(title, steps, reword(losses), risks && reword(risks)),
   };
 }

@@ -38,10 +38,17 @@ export async function protectionAfterJoin(
     const own = { ...underName(await readSide(host), await readNodeName(host), node), renumberings };
     const theirs = { ...(await readSide(member)), nodes: cluster.members.map(({ name }) => name) };
     const hasThin = [own, theirs].every(({ storages }) => storages.some(isThinStorage));
-    const [kernel] = hasThin ? (await Promise.all([host, member].map(thinObstacles))).flat() : [];
+    const [ownKernel, theirKernel] = hasThin ? await Promise.all([host, member].map(thinObstacles)) : [];
+    const kernel = ownKernel?.[0] ?? theirKernel?.[0];
     // The guests of a larger cluster do not depend on this host.
     const first = theirs.nodes.length === 1 ? describe(theirs, own, kernel?.what) : [];
-    return [...first, ...describe(own, theirs, kernel?.what)];
+    // This host has just had its own offer (kernel.ts), and the other gets one only while it is alone.
+    const update = (theirKernel ?? []).map(({ fix, comesWithUpdates }) =>
+      theirs.nodes.length === 1 && comesWithUpdates
+        ? `!! Update ${theirs.nodes.join()} before this join, because replication on LVM-thin needs a newer kernel there. Answer no, and run tailmox setup there, which offers the update.`
+        : `!! Replication on LVM-thin needs a newer kernel on ${member.name}. Fix: ${fix}.`,
+    );
+    return [...first, ...describe(own, theirs, kernel?.what), ...update];
   } catch (error) {
     if (!(error instanceof UserError) || error.code === "E_INTERRUPTED") throw error;
     return [`!! It is not known which guests can be replicated: ${reasonOf(error)}`];

@@ -63,6 +63,11 @@ export function kernelToTry({ newer, ownChoice, hasFallback }: Kernels): string 
   return ownChoice === undefined && hasFallback ? newer : undefined;
 }
 
+/** It is undefined if the owner's choice decides. */
+export function kernelOfNextBoot({ running, newer, ownChoice }: Kernels): string | undefined {
+  return ownChoice === undefined ? (newer ?? running) : undefined;
+}
+
 /** Sets the pins for the coming reboot, if there is a kernel to try. Throws E_UPGRADE. */
 export async function beginTrial(host: Host, bootId: string): Promise<void> {
   // The pins of an earlier trial would send this reboot back to an old kernel.

@@ -147,7 +147,7 @@ function assertAllStopped({ name }: Host, running: readonly GuestSetup[]): void 
 }
 
 /** The reboot is delayed so that the command returns; on this node also so that the run can print its result. */
-async function orderReboot(host: Host, isHere: boolean): Promise<void> {
+export async function orderReboot(host: Host, isHere: boolean): Promise<void> {
   const timer = { unit: REBOOT_UNIT, afterS: isHere ? 10 : 1, timerProperties: ["RemainAfterElapse=no"] };
   const { exitCode, stderr } = await host.change({ what: "reboot", undo: "nothing" }, (writer) =>
     runTransient(writer, ["systemctl", "reboot"], timer),

@@ -6,6 +6,8 @@ interface ThinObstacle {
   readonly kind: "kernel";
   /** It is false where the kernel may have the fix although its version does not show that. */
   readonly isCertain: boolean;
+  /** Whether the ordinary updates bring a fixed kernel, which the host then boots by itself. */
+  readonly comesWithUpdates: boolean;
   readonly what: string;
   readonly fix: string;
 }
@@ -23,10 +25,18 @@ export async function thinObstacles(host: Reader): Promise<ThinObstacle[]> {
     {
       kind: "kernel",
       isCertain,
+      comesWithUpdates: release.endsWith("-pve") && older === "",
       what: `the kernel ${release} of ${host.name} ${isCertain ? "has" : "may have"} a bug that can damage a thin pool with snapshots (CVE-2026-46107)`,
-      fix: `on ${host.name}, run: apt update && apt install proxmox-kernel-${series}; then reboot into ${first} or a later ${series} kernel${older}`,
+      fix: `on ${host.name}, run: apt update && apt install proxmox-kernel-${series}; then reboot into ${first} or a later ${series} kernel${older}. ${WITHOUT_SUBSCRIPTION}`,
     },
   ];
+}
+
+const WITHOUT_SUBSCRIPTION =
+  "Without a subscription, first disable the enterprise repositories and add No-Subscription in the web interface (Updates, Repositories)";
+
+export function isSafeForThin(release: string): boolean {
+  return hasRefcountFix(release) === true;
 }
 
 /** Returns undefined if that is not known. */

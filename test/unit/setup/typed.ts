@@ -48,9 +48,19 @@ export function newOwner(sim: Simulator, ...given: readonly (readonly [RegExp, s
   return { asked, guide };
 }
 
-export async function typeSetup(sim: Simulator, node: SimNode, guide: Guide, flags: Record<string, unknown>) {
+export async function typeSetup(
+  sim: Simulator,
+  node: SimNode,
+  guide: Guide,
+  flags: Record<string, unknown>,
+  onText = (_: string) => {},
+) {
   const seen = { screen: "", log: "", outcome: "" };
-  const screen = { ...makeScreen({ write: (text) => (seen.screen += text) }), visit: logInAsUser(sim, node) };
+  const write = (text: string) => {
+    seen.screen += text;
+    onText(text);
+  };
+  const screen = { ...makeScreen({ write }), visit: logInAsUser(sim, node) };
   // The simulator finds a node by its name, which is not unique here.
   using _node = spyOn(sim, "node").mockReturnValueOnce(node);
   await sim.run(node.name, async ({ here }, ui) => {
@@ -75,8 +85,11 @@ export async function typeSetup(sim: Simulator, node: SimNode, guide: Guide, fla
   return seen;
 }
 
+const tagged = new WeakSet<SimNode>();
+
 /** Returns the owner's visit to the admin console, after which the host has its tag. */
-function logInAsUser(sim: Simulator, { name, address }: SimNode): () => void {
+function logInAsUser(sim: Simulator, node: SimNode): () => void {
+  const { name, address } = node;
   const Self = {
     ID: name,
     DNSName: `${name}.example.ts.net.`,
@@ -84,9 +97,8 @@ function logInAsUser(sim: Simulator, { name, address }: SimNode): () => void {
     KeyExpiry: "2099-01-01T00:00:00Z",
   };
   const stdout = JSON.stringify({ Version: "1.102.3", TUN: true, BackendState: "Running", Self });
-  let isTagged = false;
-  sim.interceptors.push((line) => (!isTagged && line.includes("tailscale status") ? { stdout } : undefined));
+  sim.interceptors.push((line) => (!tagged.has(node) && line.includes("tailscale status") ? { stdout } : undefined));
   return () => {
-    isTagged = true;
+    tagged.add(node);
   };
 }
