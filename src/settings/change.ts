@@ -81,7 +81,11 @@ export async function changeSettings(
     parts.map(({ id }) => id),
   );
   if (
-    !(await agreed({ command, title: "Plan", steps, losses: [...meanings, ...previews.flat()] }, consent, ui))
+    !(await agreed(
+      { command, title: "Plan", steps, losses: [...new Set(meanings), ...previews.flat()] },
+      consent,
+      ui,
+    ))
   )
     return "dry run";
   await applySteps(cluster.here, steps, ui.progress);

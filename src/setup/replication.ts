@@ -99,6 +99,8 @@ async function halfRate({ cluster }: Setup, { sites }: Facts): Promise<number> {
 
 async function chooseRate(setup: Setup, facts: Facts): Promise<number | undefined> {
   const { cluster, options, ui } = setup;
+  // The common plan estimates the transfer at the limit by day, so that it takes no longer than announced.
+  if (options.dryRun && options.dayLimitMbit !== undefined) return options.dayLimitMbit;
   if (!(await needsRate(setup.cluster, facts.settings))) return undefined;
   if (!options.willShape) return options.limitMbit ?? halfRate(setup, facts);
   // The common plan estimates the transfer at the rate that shaping will allow.

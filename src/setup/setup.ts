@@ -19,6 +19,7 @@ import { replicationStage } from "./replication.ts";
 import { restorePointsStage, scheduledTestsStage, sitesStage, startStage } from "./settings.ts";
 import { type Facts, readFacts, type Setup, type Stage, type StageState } from "./stage.ts";
 import { testStage } from "./test-failover.ts";
+import { limitStage } from "./transfer-limit.ts";
 
 /** The test comes last, so that the initial syncs can run during the other stages. */
 export const STAGES: readonly Stage[] = [
@@ -28,6 +29,7 @@ export const STAGES: readonly Stage[] = [
   primarySiteStage,
   startStage,
   shapingStage,
+  limitStage,
   replicationStage,
   backupsStage,
   restorePointsStage,
@@ -71,7 +73,10 @@ export async function completeCluster(setup: Setup): Promise<StageReport[]> {
     const error = failures.get(id);
     if (error) return { id, state: "failed", detail: error.message, error: detailsOf(error) };
     // The cluster is safe without the guest network and with its disks where they are, so the recommended stages alone complete the setup.
-    const isLeftOut = id === disksStage.id || (id === networkStage.id && !chosen.includes(networkStage));
+    const isLeftOut =
+      id === disksStage.id ||
+      id === limitStage.id ||
+      (id === networkStage.id && !chosen.includes(networkStage));
     return isLeftOut && state === "missing" ? { ...report, state: "skipped" } : report;
   });
 }

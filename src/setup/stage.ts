@@ -55,6 +55,8 @@ export interface SetupOptions extends Consent {
   readonly heartbeat?: string | undefined;
   /** The owner's rate limit for replication, in Mbit/s. */
   readonly limitMbit?: number;
+  /** The lowest limit by day that the same plan sets, in Mbit/s. */
+  readonly dayLimitMbit?: number;
   /** Traffic shaping is part of the same plan, and not yet on. */
   readonly willShape?: boolean;
   readonly acceptRisks: readonly string[];

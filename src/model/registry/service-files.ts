@@ -125,8 +125,8 @@ export const SERVICE_FILES: readonly Installed[] = [
   {
     names: ["/var/lib/tailmox/kernel-trial.json"],
     purpose: "The kernel pins that tailmox has set",
-    createdBy: "`upgrade`",
-    removedBy: "`upgrade`, with the pins",
+    createdBy: "`upgrade`, and `setup` if it reboots the host",
+    removedBy: "The same command after the reboot, with the pins",
     state: TRIAL_STATE,
     isShareable: true,
   },

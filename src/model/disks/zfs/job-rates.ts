@@ -9,7 +9,7 @@ import { editJobs } from "../../../pve/replication/replication.ts";
 import type { Part, PartContext } from "../../parts/part.ts";
 import { readShaping } from "../../records/bandwidth.ts";
 import { NODE_TRANSFER_LIMIT, REPLICATE_RATE, TRANSFER_LIMIT } from "../../settings/keys.ts";
-import type { Settings } from "../../settings/settings.ts";
+import { forNode, type Settings } from "../../settings/settings.ts";
 import { limitAt, limitsByMinute } from "../../settings/transfer-limit.ts";
 import { isAlwaysLimited, transferLimitOf } from "../../transfers/link.ts";
 import { formatRate } from "../../uplinks.ts";
@@ -80,6 +80,12 @@ async function preview({ cluster, settings }: PartContext, before: Settings): Pr
       lines.push(
         `!! At times, nothing will keep the syncs of ${node} from slowing down the cluster. To prevent that: tailmox bandwidth measure; tailmox bandwidth apply`,
       );
+    const own = forNode(NODE_TRANSFER_LIMIT, node).key;
+    if (
+      settings.texts.has(own) &&
+      settings.texts.get(TRANSFER_LIMIT.key) !== before.texts.get(TRANSFER_LIMIT.key)
+    )
+      lines.push(`!! ${node} keeps its own limit. To end that: tailmox config unset ${own}`);
     const rate = settings.peek(REPLICATE_RATE);
     if (rate !== undefined && rate < highest && (isShaped || isAlwaysLimited(settings, node)))
       lines.push(
