@@ -25,6 +25,7 @@ import { briefProgress } from "../setup/brief.ts";
 import { REPLACE_POOL } from "../setup/disks.ts";
 import { ownSubnets } from "../setup/guest-network.ts";
 import { type KernelOutcome, offerKernel } from "../setup/kernel.ts";
+import { outageNotes } from "../setup/outage.ts";
 import { completeCluster, inspectStages, overviewLines, STAGES, type StageReport } from "../setup/setup.ts";
 import type { Setup } from "../setup/stage.ts";
 import { laterTestLines } from "../setup/test-failover.ts";
@@ -229,7 +230,8 @@ async function setUp(flags: SetupFlags, secrets: Secrets, given: CommandContext)
   if (status.members.length === 1) return firstNode(about, nextCommand(device, flags, tailnet), lines);
   // The host may have been renamed for the join.
   const stages = await completeCluster({ ...setup, cluster: await openOwnCluster(context) });
-  return closing(status, about, stages, lines, flags.dryRun);
+  const notes = flags.dryRun ? [] : await outageNotes(await openOwnCluster(context));
+  return closing(status, about, stages, [...lines, ...notes], flags.dryRun);
 }
 
 const TAILNET_PURPOSE =
@@ -300,9 +302,7 @@ function closing(
       ...laterTestLines(stages),
       "",
       ...lines,
-      needsOwner
-        ? `To continue, run on any node: ${next}`
-        : "In an outage, tailmox status tells you what to do.",
+      ...(needsOwner ? ["", `To continue, run on any node: ${next}`] : []),
       ...(dryRun ? [DRY_RUN] : []),
     ],
     failure:

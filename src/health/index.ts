@@ -2,6 +2,8 @@
 
 export { needsTailnetForQuorum } from "./checks/reboot.ts";
 export { diagnose } from "./diagnose.ts";
+export { outageCommands } from "./figures/commands.ts";
+export type { OutagePlan } from "./figures/schema.ts";
 export type { Finding } from "./finding.ts";
 export { readFootprint } from "./footprint.ts";
 export {
@@ -27,6 +29,7 @@ export { monitorFilesPart, monitorPart } from "./monitor/part.ts";
 export { planMonitorOn } from "./monitor/switch.ts";
 export { parseWebhooks, testMessage, testWebhooks } from "./monitor/webhooks.ts";
 export { readMoves } from "./movable-disks.ts";
+export { readOutagePlans } from "./overview.ts";
 export {
   type GuestFacts,
   type GuestFate,

@@ -17,7 +17,8 @@ import { networkFindings } from "./checks/network.ts";
 import { findingOf, readStateFindings } from "./checks/state.ts";
 import { CHECKS, diagnose } from "./diagnose.ts";
 import { figuresOf } from "./figures/figures.ts";
-import type { Figures } from "./figures/schema.ts";
+import { outagePlansOf } from "./figures/outages.ts";
+import type { Figures, OutagePlan } from "./figures/schema.ts";
 import { type Finding, type FindingReport, reportOf } from "./finding.ts";
 import { lostDiskFindings } from "./lost-disks.ts";
 import { askView } from "./monitor/peers.ts";
@@ -108,6 +109,20 @@ export async function readStatus(cluster: Cluster, offlineMs: number): Promise<S
   const isComplete = report.cluster?.members.every(({ version, tailscale }) => version && tailscale) ?? true;
   const view = isComplete || !inTailnetRange(own) ? undefined : await askView(own, MONITOR_MS);
   return view ? withVersions(report, view) : report;
+}
+
+/** The plans that `status` shows. In a cluster without guests, where it shows none, every site gets one. */
+export async function readOutagePlans(cluster: Cluster): Promise<readonly OutagePlan[]> {
+  const { figures } = await inspectStatus(cluster, RUNNING_MS);
+  if (figures?.guests?.length !== 0) return figures?.outages ?? [];
+  const facts = (await cluster.inspect({ withinMs: RUNNING_MS, offlineMs: RUNNING_MS }))?.facts;
+  return facts
+    ? outagePlansOf(
+        facts,
+        [],
+        facts.members.map(({ name }) => name),
+      )
+    : [];
 }
 
 /** The time for a node that is running. */

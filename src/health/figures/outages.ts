@@ -16,11 +16,17 @@ function wouldStart({ state }: Pick<GuestFigures, "state">): boolean {
   return STARTING.includes(state);
 }
 
-export function outagePlansOf(facts: InspectedCluster, guests: readonly GuestFigures[]): OutagePlan[] {
+/** There is a plan for each site with one of the nodes `homes`. */
+export function outagePlansOf(
+  facts: InspectedCluster,
+  guests: readonly GuestFigures[],
+  homes = guests.map(({ node }) => node),
+): OutagePlan[] {
   const sites = inspectedSites(facts);
   const siteOf = (node: string) => (sites.all.length > 1 ? siteWith(sites, node) : undefined);
-  const byFailure = Map.groupBy(guests, ({ node }) => siteOf(node) ?? node);
-  return [...byFailure].flatMap(([lost, own]): OutagePlan | [] => {
+  const byFailure = Map.groupBy(homes, (node) => siteOf(node) ?? node);
+  return [...byFailure].flatMap(([lost, nodes]): OutagePlan | [] => {
+    const own = guests.filter(({ node }) => nodes.includes(node));
     const isNode = typeof lost === "string";
     const site = isNode ? { name: lost, nodes: [lost], votes: 0, hasQdevice: false } : lost;
     const [first] = site.nodes;

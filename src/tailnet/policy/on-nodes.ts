@@ -71,11 +71,18 @@ export async function checkGuestPolicy(
 
 /** Whether a device's packet filter is known to keep one of these addresses from a TCP port. */
 export async function blocksTcp(to: PolicyNode, sources: readonly string[], port: number): Promise<boolean> {
+  const admitted = await admittedOnTcp(to, sources, port);
+  return admitted !== undefined && admitted.length < sources.length;
+}
+
+/** Those of these addresses that a device's packet filter admits to a TCP port, or undefined if it cannot be read. */
+export async function admittedOnTcp(
+  to: PolicyNode,
+  sources: readonly string[],
+  port: number,
+): Promise<string[] | undefined> {
   const { rules } = await readView(to);
-  return (
-    rules !== undefined &&
-    !sources.every((from) => rules.some((rule) => admits(rule, from, to.address, TCP, port)))
-  );
+  return rules && sources.filter((from) => rules.some((rule) => admits(rule, from, to.address, TCP, port)));
 }
 
 async function readView(node: PolicyNode) {

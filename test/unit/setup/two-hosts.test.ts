@@ -57,6 +57,7 @@ test(
       expect(second.screen).toMatch(/Can be protected by a replica.*join through pve1: joined/s);
       expect(second.screen).toMatch(/primary-site +done +site1 .*test-failover +done +2 guests started/s);
       expect(second.screen).toContain("make the site of pve1 the primary site");
+      expect(second.screen).toMatch(/If pve1 fails:\n +ssh root@100.64.0.2 /);
       expect(second.screen).not.toMatch(/help zfs|On ZFS/);
       for (const warning of [
         "A full thin pool stops",

@@ -1,4 +1,5 @@
 import { counted, listed } from "../../../format.ts";
+import { outageCommands } from "../../figures/commands.ts";
 import type { OutagePlan } from "../../figures/schema.ts";
 import type { ClusterView } from "../view.ts";
 import { pageOf } from "./connection.tsx";
@@ -24,7 +25,8 @@ export function OutagePlans({ view }: { view: ClusterView }) {
 }
 
 function Plan({ plan, view }: { plan: OutagePlan; view: ClusterView }) {
-  const { title, nodes, guests, starting, quorum, on, command } = plan;
+  const { title, nodes, guests, starting, quorum, on } = plan;
+  const { login, failover, failback } = outageCommands(plan);
   const names = listed(nodes);
   const url = pageOf({ name: on.node, address: on.address }, view, location);
   return (
@@ -47,17 +49,17 @@ function Plan({ plan, view }: { plan: OutagePlan; view: ClusterView }) {
           )}
           <li>
             <p>Log in to {on.node}.</p>
-            <Command text={`ssh root@${on.address}`} />
+            <Command text={login} />
           </li>
           <li>
             <p>Start the guests.</p>
-            <Command text={command} />
+            <Command text={failover} />
           </li>
         </ol>
       </div>
       <div class="foot">
         <p>
-          Afterwards, <code>tailmox failback</code> returns them.
+          Afterwards, <code>{failback}</code> returns them.
         </p>
         {nodes.includes(view.asked) && (
           <p>
