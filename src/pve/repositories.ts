@@ -12,7 +12,7 @@ import { PROXMOX_MS, pveshGet } from "./ask.ts";
 /** What a host without a subscription needs before it can be updated. */
 export interface RepositoryChanges {
   /** The enterprise repositories of Proxmox VE and Ceph, which refuse such a host. */
-  readonly disable: readonly { readonly path: string; readonly index: number }[];
+  readonly refusing: readonly { readonly path: string; readonly index: number }[];
   readonly addsNoSubscription: boolean;
 }
 
@@ -48,7 +48,7 @@ export async function planRepositories(host: Reader): Promise<RepositoryChanges 
       one.Components.some((name) => OF_PVE.test(name)),
   );
   if (refusing.length === 0 && hasOther) return undefined;
-  return { disable: refusing.map(({ path, index }) => ({ path, index })), addsNoSubscription: !hasOther };
+  return { refusing: refusing.map(({ path, index }) => ({ path, index })), addsNoSubscription: !hasOther };
 }
 
 const ENTERPRISE = /^https?:\/\/enterprise\.proxmox\.com\/debian\/(?:pve|ceph)\b/;
@@ -65,7 +65,7 @@ export async function changeRepositories(host: Host, changes: RepositoryChanges)
       runOrThrow(writer, ["pvesh", method, repositoriesOf(host), ...params], commandFailed(host), {
         timeoutMs: PROXMOX_MS,
       });
-    for (const { path, index } of changes.disable)
+    for (const { path, index } of changes.refusing)
       await request("create", "--path", path, "--index", `${index}`, "--enabled", "0");
     if (changes.addsNoSubscription) await request("set", "--handle", "no-subscription");
   });

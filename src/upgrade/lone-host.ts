@@ -24,7 +24,7 @@ export async function updateSteps(host: Host): Promise<Step[]> {
 }
 
 function repositoriesStep(changes: RepositoryChanges): Step {
-  const files = [...new Set(changes.disable.map(({ path }) => path.slice(path.lastIndexOf("/") + 1)))];
+  const files = [...new Set(changes.refusing.map(({ path }) => path.slice(path.lastIndexOf("/") + 1)))];
   const parts = [
     ...(files.length > 0 ? [`disable the enterprise repositories in ${listed(files)}`] : []),
     ...(changes.addsNoSubscription ? ["enable the repository pve-no-subscription"] : []),
