@@ -1,3 +1,4 @@
+import { UserError } from "../../errors.ts";
 import type { Host } from "../../host/host.ts";
 import { READ_PVE } from "../../host/programs.ts";
 import { unix } from "../../host/unix-text.ts";
@@ -39,4 +40,18 @@ export function asRenamed(host: Host, rename: Rename): Host {
       return { ...result, stdout: swap(isDump ? editedDump(result.stdout) : result.stdout, from, to) };
     },
   };
+}
+
+/** A command that fails during the preview has run under the present name, so the advice must use that name too. */
+export function underPresentName(error: unknown, rename: Rename | undefined): unknown {
+  if (!rename || !(error instanceof UserError)) return error;
+  if (error.code !== "E_COMMAND_FAILED" && error.code !== "E_COMMAND_TIMEOUT") return error;
+  const { from, to } = rename;
+  // The present name is often that of the other host as well.
+  const reword = (text: string) =>
+    text
+      .replace(/(?<=\bnodes\/)[\w-]+/g, (name) => (name === to ? from : name))
+      .replace(/(?<=\bon )[\w-]+/g, (name) => (name === to ? "this host" : name));
+  const { code, message, likely, fix } = error;
+  return new UserError(code, reword(message), { likely, fix: reword(fix), cause: error });
 }

@@ -2,6 +2,7 @@ import { combined, obstacleOf, throwAll, UserError } from "../../errors.ts";
 import { loginObstacles } from "../../model/access/root-login.ts";
 import { namesOfAll } from "../../model/hosts-file.ts";
 import { planMerge } from "../import/import.ts";
+import { underPresentName } from "../rename/preview.ts";
 import { assertNotRed, type JoinPreview } from "./forecast.ts";
 import { planGuests } from "./guests.ts";
 import { assertNoLockout } from "./lockout.ts";
@@ -31,7 +32,13 @@ export async function unlessObstructed<T>(
     await checkRootLogins(context, decision, known);
     return await plan();
   } catch (error) {
-    throw await withOtherObstacles(error, context, decision, known, preview);
+    throw await withOtherObstacles(
+      underPresentName(error, context.rename),
+      context,
+      decision,
+      known,
+      preview,
+    );
   }
 }
 

@@ -281,3 +281,15 @@ describe("a rename that tailmox has not begun", () => {
     expect(await plan(sim, "pve1")).toBeUndefined();
   });
 });
+
+it("a request that fails before the rename is reported under the name that the host still has", async (sim) => {
+  sim.interceptors.push((line) =>
+    line.includes("pvesh get /nodes/pve1/tasks")
+      ? { exitCode: 1, stderr: "ipcc_send_rec failed" }
+      : undefined,
+  );
+  expect(await join(sim, FLAGS).catch((error: unknown) => error)).toMatchObject({
+    message: "pvesh get /nodes/pve1/tasks failed",
+    fix: expect.stringContaining("run on this host: pvesh get /nodes/pve1/tasks"),
+  });
+});
