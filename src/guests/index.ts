@@ -25,6 +25,7 @@ export { savedSpacePart } from "./restore/saved-space.ts";
 export { readLeftPoints, restorePointsPart } from "./restore/scheduled/part.ts";
 export { requestFirstTest } from "./scheduled-tests/first-test.ts";
 export { testFailoverPart } from "./scheduled-tests/part.ts";
+export { wouldTestAny } from "./scheduled-tests/round.ts";
 export { servicesPart } from "./services-part.ts";
 export { BOOT_MS, CLONES_ARE_ISOLATED, testFailovers } from "./test-failover/test-failover.ts";
 export { replacedDisksPart } from "./unreplicated/deleted/part.ts";

@@ -1,6 +1,6 @@
 /** The stages that consist of a setting. */
 
-import { planBackups } from "../guests/index.ts";
+import { planBackups, wouldTestAny } from "../guests/index.ts";
 import {
   AUTO_REPLICATE,
   BACKUP_COPIES,
@@ -122,7 +122,16 @@ export const scheduledTestsStage: Stage = {
     if (state.state !== "missing" || canReplicate(await cluster.config())) return state;
     const getsCopies =
       facts.settings.get(BACKUP_COPIES) !== false && (await planBackups(cluster)).some(({ copy }) => copy);
-    return getsCopies ? state : lackingStorage(facts);
+    if (getsCopies) return state;
+    // The owner's own job may keep its backups at the site of a node that can test them.
+    const backedUp = (await facts.guests()).flatMap(({ protection, setup }) =>
+      protection.source === "backup" ? setup : [],
+    );
+    if (await wouldTestAny(cluster, backedUp)) return state;
+    return lackingStorage(
+      facts,
+      backedUp.length > 0 ? "no node can test a backup from its own site" : undefined,
+    );
   },
   run: (setup) => change(setup, TEST_FAILOVER, [[TEST_FAILOVER, "sun 03:00"]]),
 };

@@ -131,6 +131,19 @@ export async function beginRound(cluster: Cluster): Promise<void> {
   });
 }
 
+/** Whether a round would test any of these guests now. */
+export async function wouldTestAny(cluster: Cluster, guests: readonly GuestSetup[]): Promise<boolean> {
+  const wanted = Map.groupBy(
+    guests.filter((one) => isWanted(one)),
+    ({ home }) => home,
+  );
+  if (wanted.size === 0) return false;
+  const hosts = [...(await cluster.nodes(await onlineNames(cluster.here))).values()];
+  for (const [node, own] of wanted)
+    if ((await sortOut(cluster, node, own, hosts)).testable.length > 0) return true;
+  return false;
+}
+
 export function resultOf(guest: string, outcome: TestResult["outcome"], message: string): TestResult {
   return { guest, outcome, message, atMs: clock.now() };
 }

@@ -386,6 +386,27 @@ test("no stage waits for replication once every guest is protected otherwise", (
     expect(await runSetup(sim, { skip: only() })).toMatchObject({ ...all("not needed"), backups: "done" });
   }));
 
+test("the weekly test is offered for the owner's own backups, if they are at the site of the testing node", () =>
+  simulate({ ...PAIR, storage: "both" }, async (sim) => {
+    await sim.addGuest("100", { disks: ["local-lvm"] });
+    const thin = "lvmthin: local-lvm\n\tthinpool data\n\tvgname pve\n\tcontent images\n\tnodes pve1\n\n";
+    sim
+      .node("pve1")
+      .write(
+        "/etc/pve/storage.cfg",
+        `${thin}zfspool: local-zfs\n\tpool rpool/data\n\tcontent images\n\tnodes pve2\n\n`,
+      );
+    addBackupStorage(sim);
+    backUp(sim, "100");
+    const stateWithVaultAt = async (site: string) => {
+      const served = [{ ...MONITOR, key: "served-by.vault" }, site] as const;
+      await sim.run("pve1", ({ here }) => writeSettings(here, [served, [BACKUP_COPIES, "off"]]));
+      return (await runSetup(sim, { skip: only("scheduled-tests") }))["scheduled-tests"];
+    };
+    expect(await stateWithVaultAt("cloud")).toBe("not needed");
+    expect(await stateWithVaultAt("parents")).toBe("done");
+  }));
+
 test("a run that is killed anywhere is completed by the next", async () => {
   const skip = only("replication", "restore-points", "test-failover");
   const kills = await killAtSomeChanges(PAIR, async (sim, interrupted) => {
