@@ -24,6 +24,7 @@ import { COMMANDS, makeProgram } from "../src/program.ts";
 import { SWITCHES } from "../src/settings/switches.ts";
 import { mechanismsPage } from "./activities.ts";
 import { hostChanges } from "./host-changes.ts";
+import { describeChoice } from "./setup-choices.ts";
 
 /** The pages that `npm run docs` writes. */
 export const WRITTEN: Readonly<Record<string, () => string>> = {
@@ -34,13 +35,15 @@ export const WRITTEN: Readonly<Record<string, () => string>> = {
   "docs/reference/settings.md": settingsPage,
 };
 
+const SETTINGS_HEAD = "| Key | Default | `setup` chooses | Meaning |\n|---|---|---|---|\n";
+
 /** docs/reference/settings.md, with its table written again from the declarations. */
 function settingsPage(): string {
   const rows = [...SETTINGS, ...SWITCHES].map(({ key, byDefault, meaning }) =>
-    `| \`${key}\` | ${byDefault} | ${meaning} |\n`.replaceAll("*", "\\*"),
+    `| \`${key}\` | ${byDefault} | ${describeChoice(key)} | ${meaning} |\n`.replaceAll("*", "\\*"),
   );
   const page = readFileSync(join(import.meta.dir, "../docs/reference/settings.md"), "utf8");
-  return page.replace(/(?<=\| Meaning \|\n[-|]+\n)(?:\|.*\n)+/, () => rows.join(""));
+  return page.replace(/^\| Key \| Default \|.*\n(?:\|.*\n)+/m, () => SETTINGS_HEAD + rows.join(""));
 }
 
 /** The reference of all commands, generated from their help. */
