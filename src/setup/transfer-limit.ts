@@ -64,7 +64,7 @@ const NIGHT = "23:00-07:00";
 /** Hosts that are set up side by side have measured their LAN. */
 const FAST_LINKS = `the links have ${formatRate(SLOW_MBIT)} or more; after a move, run tailmox bandwidth measure and setup again`;
 const BY_HAND = `To set a limit: tailmox config set ${TRANSFER_LIMIT.key} RATE`;
-const CONSEQUENCE = `Initial syncs, migrations and failbacks therefore take longer by day. To change a limit: tailmox config set ${NODE_TRANSFER_LIMIT.key} RATE`;
+const CONSEQUENCE = `Initial syncs and failbacks therefore take longer by day. To change a limit: tailmox config set ${NODE_TRANSFER_LIMIT.key} RATE`;
 
 /** Any of these shows that the owner has thought about it, even "unlimited". */
 function hasOwnLimit(settings: Settings, nodes: readonly string[]): boolean {
