@@ -23,6 +23,7 @@ export const SETUP_CHOICES: Readonly<Record<string, Choice>> = {
   "transfer-limit.NODE": { remark: "half of an uplink below 100 Mbit/s, from 07:00 to 23:00" },
   "test-failover": { value: "sun 03:00" },
   "restore-points": { value: "keep-daily=7,keep-weekly=4" },
+  "guest-network": { value: "on", remark: "unless that takes a second paste of the policy" },
   "traffic-shaping": { value: "on" },
   "primary-site": { remark: "the first host's site" },
 };

@@ -25,7 +25,7 @@ function settingsAfterSetup(skip: readonly string[]): Promise<(readonly [string,
     using _mail = spyOn(notify, "mailToRoot").mockReturnValue(channel);
     using _webhook = spyOn(notify, "webhook").mockReturnValue(channel);
     using _call = spyOn(notify, "call").mockResolvedValue("OK");
-    prepareSetup(sim);
+    prepareSetup(sim, { showsLans: true });
     await loadHome(sim, HOME);
     await loadHome(sim, EMPTY_HOST, "pve2");
     const { guide } = newOwner(sim, [/(?:Webhook|Heartbeat) URL/, "https://example.com/topic"]);
