@@ -36,6 +36,8 @@ export class Upkeep {
   private view: ClusterView | undefined;
   private nextLearnMs = 0;
   private nextProbeMs = 0;
+  /** The LANs of this node at the last probe. */
+  private probed = "";
   /** What learning depends on, and since when it has been the same. It is unset while something is unresolved. */
   private news: { readonly state: unknown; readonly atMs: number } | undefined;
   /** When this node first saw each move. The time in the table comes from another node's clock. */
@@ -109,7 +111,11 @@ export class Upkeep {
   }
 
   private async learn(table: NetworkTable): Promise<void> {
-    const probe = clock.monotonic() >= this.nextProbeMs;
+    const own = table.lans.filter((lan) => isOnLan(lan, this.cluster.here.name));
+    const lans = own.map(({ id, subnet }) => `${id} ${subnet}`).join();
+    // A new LAN begins without addresses, and a quiet guest would have none in a failover until the next probe.
+    const probe = clock.monotonic() >= this.nextProbeMs || lans !== this.probed;
+    this.probed = lans;
     if (!probe && this.rounds.isIdle && !(await this.hasNews())) return;
     if (probe) this.nextProbeMs = clock.monotonic() + PROBE_MS;
     await this.publishAddresses(table, this.rounds.address);

@@ -71,15 +71,17 @@ async function askArp({ world, node, sleep, args: [ms, ...specs] }: Call): Promi
   return lines.join("");
 }
 
-const listener = () => ({ rules: 0 });
+/** Unless a test makes them quiet, all running guests have just used their addresses. */
+export const listener = () => ({ rules: 0, areGuestsQuiet: false });
 
-/** Every running guest has just used its address. */
 function listHeard(node: SimNode): string {
-  const { rules } = node.remember(listener);
+  const { rules, areGuestsQuiet } = node.remember(listener);
   if (rules === 0) throw new Exit("Error: No such file or directory");
   const elem = node.ports.flatMap(({ name, mac }) => {
     const address = node.world.addresses.get(mac);
-    return address ? [{ elem: { val: { concat: [name, mac, address] }, expires: 86_399 } }] : [];
+    return address && !areGuestsQuiet
+      ? [{ elem: { val: { concat: [name, mac, address] }, expires: 86_399 } }]
+      : [];
   });
   return JSON.stringify({
     nftables: [{ set: { name: "addresses", elem } }, ...Array(rules).fill({ rule: {} })],

@@ -11,6 +11,7 @@ import { formatLayout } from "../../../../src/model/sites/layout.ts";
 import { NO_UPLINKS } from "../../../../src/model/uplinks.ts";
 import { advertisersOf, plugsOf } from "../../../sim/guest-network.ts";
 import { connectTo, hostNetwork } from "../../../sim/programs/host-networks.ts";
+import { listener } from "../../../sim/programs/lans.ts";
 import { setLinks } from "../../../sim/programs/links.ts";
 import { pathsOf } from "../../../sim/programs/paths.ts";
 import type { Simulator } from "../../../sim/simulator.ts";
@@ -54,6 +55,15 @@ story("after a new subnet, a failover gives the guest its new address", PAIR, as
   await sim.crash("pve1");
   await sim.run("pve2", failover({ node: "pve1", ...FAILOVER }));
   expect([advertisersOf(sim, "192.168.178.50"), advertisersOf(sim, "192.168.1.50")]).toEqual([["pve2"], []]);
+});
+
+story("a quiet guest is asked for its address as soon as the new subnet is recorded", PAIR, async (sim) => {
+  await withGuest(sim);
+  sim.node("pve1").remember(listener).areGuestsQuiet = true;
+  connectTo(sim.node("pve1"), NEW_ROUTER);
+  await sim.applySettings();
+  await sim.wait(60_000);
+  expect(tableOf(sim)?.cards.map(({ address }) => address)).toEqual(["192.168.178.50"]);
 });
 
 story("doctor names a new subnet before the timer has run, and --fix records it", PAIR, async (sim) => {
