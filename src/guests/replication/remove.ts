@@ -17,6 +17,7 @@ import { findJob, isSameReplica, kindOfJob } from "../../pve/replication/jobs.ts
 import { acceptLoss, acceptSteps } from "./auto/accept.ts";
 import { jobAfterMove } from "./give-way.ts";
 import { editQueue, flushJobs, readQueue, writeQueue } from "./queue.ts";
+import { describeLosses } from "./removal-losses.ts";
 
 export interface RemoveRequest {
   readonly guests: readonly string[] | "all";
@@ -25,8 +26,13 @@ export interface RemoveRequest {
   readonly keep: boolean;
 }
 
+interface RemovalPlan extends Plan {
+  /** It deletes a replica from which something could be restored, and which --keep would leave. */
+  readonly losesData?: boolean;
+}
+
 /** Plans to end initial syncs and jobs, and to delete those datasets on the target that are provably replicas. */
-export async function planRemoval(cluster: Cluster, request: RemoveRequest): Promise<Plan> {
+export async function planRemoval(cluster: Cluster, request: RemoveRequest): Promise<RemovalPlan> {
   const config = await cluster.config();
   const accepting = await acceptSteps(config, request.guests, request.target);
   const isGone = accepting.length > 0 && !config.members.has(request.target);
@@ -43,7 +49,7 @@ async function planStops(
   cluster: Cluster,
   config: ClusterConfig,
   { guests, target, keep }: RemoveRequest,
-): Promise<Plan> {
+): Promise<RemovalPlan> {
   const removals = await findRemovals(cluster, config, { guests, target, keep });
   const running = removals.filter(({ queued, job }) => queued || job);
   const checks = (keep ? running : removals).map((one) => obstacleOf(() => assertMayBegin(config, one)));
@@ -51,6 +57,7 @@ async function planStops(
   if (keep) {
     const note =
       `The replica stays on ${target}, but is no longer updated. ` +
+      "If you delete the guest, tailmox restore can still bring it back from there. " +
       "The guest keeps the snapshot from which replication could resume; " +
       "that snapshot grows over time, and on ZFS it blocks a rollback. --remove without --keep deletes both.";
     return {
@@ -64,12 +71,14 @@ async function planStops(
   const targetNode = await cluster.node(target);
   const steps: Step[] = [];
   const losses: string[] = [];
+  const deleted: string[] = [];
   const all = removals.flatMap(({ datasets }) => datasets);
   for (const removal of removals) {
     const { replicas, others, isEmpty, apply } = await driver.planRemoval(cluster, removal, targetNode, all);
     for (const name of others)
       losses.push(`!! ${name} stays on ${target}: it may contain data that exists only there.`);
     if (isEmpty) continue;
+    if (replicas.length > 0) deleted.push(removal.guest);
     const names = replicas.map(({ name, used }) => `${name} (${size(used)})`).join(", ");
     const cleanUp = async () => {
       const left = (await apply()).join(", ");
@@ -85,9 +94,11 @@ async function planStops(
     if (replicas.some(({ origin }) => origin !== undefined)) steps.unshift(step);
     else steps.push(step);
   }
+  const unrestorable = await describeLosses(cluster, deleted, target);
+  losses.push(...unrestorable);
   if (steps.length > 0)
     losses.push("Replicating again would need a new initial sync. Add --keep to keep the replica.");
-  return { title: "Plan", steps, losses };
+  return { title: "Plan", steps, losses, losesData: unrestorable.length > 0 };
 }
 
 async function findRemovals(

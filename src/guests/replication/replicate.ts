@@ -1,5 +1,6 @@
 /** The changing actions of `tailmox replicate`. Each one plans, asks for consent, and applies its plan. */
 
+import { UserError } from "../../errors.ts";
 import type { GuestProtection } from "../../health/index.ts";
 import { fixesOf, formatVerdict, protectionReport } from "../../health/index.ts";
 import { clock } from "../../host/clock.ts";
@@ -183,7 +184,20 @@ export async function removeReplicas(
   options: RemoveRequest & Confirmation,
   ui: Ui,
 ): Promise<Applied> {
-  return apply(cluster, await planRemoval(cluster, options), "stopped", options, ui);
+  const { losesData, ...plan } = await planRemoval(cluster, options);
+  const keeping =
+    losesData &&
+    ui.ask &&
+    !options.yes &&
+    !options.dryRun &&
+    (await planRemoval(cluster, { ...options, keep: true }));
+  if (!keeping || keeping.steps.length === 0) return apply(cluster, plan, "stopped", options, ui);
+  const question = "Delete the replica? No offers to keep it.";
+  return apply(cluster, { ...plan, question }, "stopped", options, ui).catch((error: unknown) => {
+    if (!(error instanceof UserError) || error.code !== "E_NOT_AGREED") throw error;
+    const instead = { ...keeping, question: "Stop replicating, and keep the replica?" };
+    return apply(cluster, instead, "stopped", options, ui);
+  });
 }
 
 async function apply(
