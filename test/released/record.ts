@@ -14,6 +14,7 @@ import { STORIES } from "./stories.ts";
 /** These tests make tailmox write the state files that no story needs, or write them with more fields. */
 const WRITERS = [
   "setup/two-hosts",
+  "setup/guest-network",
   "settings/config",
   "guests/backup-copies/jobs",
   "guests/failover/routers",

@@ -11,6 +11,7 @@ import { type Simulator, simulate } from "../../sim/simulator.ts";
 import { limitUplinks } from "../../sim/uplink.ts";
 import { shell } from "../guests/replication/auto/simulated.ts";
 import { owner, setupWork } from "./simulated.ts";
+import { newOwner, prepareSetup, typeSetup } from "./typed.ts";
 
 interface Story {
   readonly storage?: "zfs" | "thin";
@@ -112,3 +113,20 @@ test("if no guest starts at boot, the others are tested, as setup itself would",
     expect((await passHours(sim, monitors, 4))[0]?.title).toContain("2 of 2 guests started");
   });
 });
+
+test("the command asks for no second run, and says where the result will be", () =>
+  simulate({ nodes: 0, standalone: 2, storage: "thin", sites: [["pve1"], ["pve2"]] }, async (sim) => {
+    using _mail = spyOn(notify, "mailToRoot").mockReturnValue({ name: "mail", send: async () => undefined });
+    prepareSetup(sim);
+    for (const node of sim.nodes) setPoolSize(node, 140e9);
+    await sim.addGuest("100", { bytes: 20e9 });
+    limitUplinks(sim, 20);
+    const { asked, guide } = newOwner(sim);
+    await typeSetup(sim, sim.node("pve1"), guide, {});
+    const { screen, outcome } = await typeSetup(sim, sim.node("pve2"), guide, { join: "pve1" });
+    expect([outcome, asked.length <= 12]).toEqual(["incomplete", true]);
+    expect(screen.replace(/\s+/g, " ")).toMatch(
+      /finishes by itself after the initial sync.*follows the initial sync of guest 100 The result of the test failover is sent/,
+    );
+    expect(screen).not.toContain("To continue");
+  }));
