@@ -51,7 +51,7 @@ export function livedInPair<T>(options: PairOptions, story: (sim: Simulator) => 
     sim.node("pve1").write(SETTINGS_STATE.path, formatState(SETTINGS_STATE, { settings }));
     await options.beforeSetup?.(sim);
     await sim.applySettings();
-    await runSetup(sim, { guide: owner(sim), skip: ["qdevice", "test"] });
+    await runSetup(sim, { guide: owner(sim), skip: ["qdevice", "test-failover"] });
     for (let round = 0; round < 3; round++) {
       await sim.applySettings();
       await sim.wait(60_000);
