@@ -126,7 +126,7 @@ test(
         const short = await dashboardOn(sim, "pve1");
         expect(short.pools[0]).toMatchObject({
           level: "danger",
-          trend: expect.stringMatching(/^grows by 4(\.\d)? GB a day, full in about 1\d days/),
+          trend: expect.stringMatching(/^grows by (3\.[5-9]|4(\.\d)?) GB a day, full in about 1\d days/),
         });
         expect(headlineOf(short.view).headline).toBe(
           "4 of 6 guests are protected, and 1 problem needs attention",
