@@ -68,7 +68,8 @@ const failoverFlags = {
       name: "node-is-off",
       help: "you have confirmed that NODE is powered off. If it is still running, its guests can run on two nodes at once",
     },
-    alive: "fail over although NODE still responds or appears online in the tailnet",
+    alive:
+      "fail over although NODE still responds, and without waiting until the tailnet lists it as offline",
     "second-start":
       "take a guest that must never run twice, such as one on shared storage, from the primary site. You keep NODE from booting until it can reach this node",
     memory: "start guests although the target node has too little free memory",

@@ -31,22 +31,16 @@ import { agreed, type Progress, type Ui } from "../../host/ui.ts";
 import type { Cluster } from "../../model/cluster.ts";
 import { readClusterFacts } from "../../model/guests/cluster-facts.ts";
 import { type CardReport, cardReport, ENABLE_AFTERWARDS, NOT_ENABLED } from "../../model/guests/reach.ts";
-import type { Inspection } from "../../model/inspection/inspect.ts";
-import { type Partition, readPartitions } from "../../model/inspection/partitions.ts";
-import { assertNotShutOut } from "../../model/inspection/votes.ts";
+import { readPartitions } from "../../model/inspection/partitions.ts";
 import { protectionPart } from "../../model/parts/protection.ts";
 import { partSteps } from "../../model/parts/steps.ts";
 import { readFailovers } from "../../model/records/failover-file.ts";
 import { dueStart, willBeStarted } from "../../model/records/failovers.ts";
 import { findNodeOrSite } from "../../model/sites/arguments.ts";
 import {
-  assertOff,
-  assertSilent,
   forceQuorum,
-  formatAbsence,
   formatNames,
   primaryRisks,
-  probeMissingNodes,
   silentQdeviceWarnings,
 } from "../../model/splits/force-quorum.ts";
 import { readDatabase } from "../../pve/database.ts";
@@ -54,7 +48,9 @@ import { type GuestSetup, readSetup } from "../../pve/guests/guest.ts";
 import { closingSteps } from "./cards.ts";
 import { holdService, SERVICE } from "./handover.ts";
 import { lostNotes, mustBeNamed, readLostDisks } from "./lost-disks.ts";
+import { STALE_LISTING } from "./plan/confirmed.ts";
 import { type Candidates, findGuests, formatCandidates, type Selection, unfinishedOf } from "./plan/find.ts";
+import { checkNodeIsOff } from "./plan/node-is-off.ts";
 import {
   assertElsewhere,
   describeExtent,
@@ -114,7 +110,12 @@ export async function failOver(cluster: Cluster, options: FailoverOptions, ui: U
   return continueWithStorages(cluster, await failOverOnce(cluster, options, ui), next, ui);
 }
 
-async function failOverOnce(cluster: Cluster, options: FailoverOptions, ui: Ui): Promise<FailoverResult> {
+async function failOverOnce(
+  cluster: Cluster,
+  options: FailoverOptions,
+  ui: Ui,
+  mayWait = true,
+): Promise<FailoverResult> {
   const { here } = cluster;
   const config = await cluster.config();
   const named = await findNodeOrSite(config, options.node);
@@ -172,15 +173,19 @@ async function failOverOnce(cluster: Cluster, options: FailoverOptions, ui: Ui):
   await assertUnmasked(here, [SERVICE.unit]);
 
   const shared = await sharedGuests(cluster, outage, candidates);
-  if ((down.length > 0 && placed.length + shared.length > 0) || !partition.quorate)
-    await assertNodeIsOff(here, inspection, partition, outage, shared, options, ui);
+  const mustBeOff = (down.length > 0 && placed.length + shared.length > 0) || !partition.quorate;
+  const check = { facts: inspection.facts, partition, nodes, shared, mayWait };
+  const verdict = mustBeOff ? await checkNodeIsOff(here, check, options, ui) : "off";
+  // In those minutes, HA may have moved guests, and nodes may have come or gone.
+  if (verdict === "has waited") return failOverOnce(cluster, options, ui, false);
+  const acceptRisks = [...options.acceptRisks, ...(verdict === "off, but listed" ? [STALE_LISTING] : [])];
   const stepsFor = async (chosen: Candidates) => {
     const steps = [
       // It keeps a copy of /etc/pve as it is before the first change.
       ...(await partSteps(protectionPart, [here])),
       ...(partition.quorate ? [] : [forceQuorum(partition)]),
       ...(await leftoverSteps(cluster, remaining, nodes, chosen.placed)),
-      ...(await failoverSteps(cluster, remaining, outage, chosen, options)),
+      ...(await failoverSteps(cluster, remaining, outage, chosen, { ...options, acceptRisks })),
     ];
     const restoring = await restoreSteps(cluster, remaining, outage, chosen);
     const closing = await closingSteps(cluster, outage, chosen, unrouted);
@@ -345,58 +350,4 @@ async function findOwnPartition(cluster: Cluster, nodes: readonly string[], { pr
     `"${inspection.facts.name}" has ${partition.quorate ? "quorum" : "no quorum"}; ${states.join(", ")}`,
   );
   return { inspection, partition };
-}
-
-/**
- * A guest that runs twice on replicas loses no data, so it is enough that its node is silent. Forcing quorum or
- * starting a guest on shared storage can destroy data, so the user has to confirm that the node is off.
- */
-async function assertNodeIsOff(
-  here: Host,
-  { facts }: Inspection,
-  partition: Partition,
-  { nodes }: Outage,
-  shared: readonly GuestSetup[],
-  options: FailoverOptions,
-  ui: Ui,
-): Promise<void> {
-  const phase = ui.progress.phase(
-    "Failed node",
-    `checking whether ${withVerb(nodes, "is", "are")} still running`,
-  );
-  const missing = (await probeMissingNodes(here, facts, partition)).filter(
-    ({ name }) => nodes.includes(name) || !partition.quorate,
-  );
-  phase.warn(missing.map(formatAbsence).join("; "));
-  ui.progress.note(
-    ...shared.map(
-      (guest) =>
-        `!! ${guest.title} uses shared storage: running it on two nodes at once would destroy its disk`,
-    ),
-  );
-  if (!options.acceptRisks.includes("alive")) assertNotShutOut(facts);
-  const isSilent = missing.length > 0 && missing.every(({ signs }) => signs.length === 0);
-  if (!partition.quorate && isSilent && !options.acceptRisks.includes("alone"))
-    ui.progress.note(ifUnconfirmed(facts, shared, options));
-  if (options.dryRun) return;
-  if (partition.quorate && shared.length === 0) assertSilent(missing, options.acceptRisks);
-  else await assertOff(partition, missing, options, ui, options.command);
-}
-
-/** The next step for an owner who cannot find out whether the node is off. */
-function ifUnconfirmed(
-  { members }: Inspection["facts"],
-  shared: readonly GuestSetup[],
-  { node, command }: FailoverOptions,
-): string {
-  const wait =
-    "If nobody can check, waiting loses no data, and tailmox guest starts this node's own guests meanwhile.";
-  // Once it has quorum, HA also starts guests that this command has not looked at.
-  if (members.some(({ usesHa }) => usesHa)) return wait;
-  if (shared.length > 0)
-    return `${wait} To leave out the guests on shared storage, name the others: tailmox failover ${node} VMID`;
-  return (
-    `${wait} If the guests cannot wait, they may run at both sites until those reconnect. This failover then stands, and the ` +
-    `changes at the other site are saved, but not merged. To accept that: tailmox ${command} --accept-risk node-is-off`
-  );
 }

@@ -226,7 +226,7 @@ function adviceOf(outage: Outage): Advice {
     const text = `Bring ${names} back online. If that takes too long, restore quorum on this side`;
     return {
       notes: quorumNotes(outage),
-      next: whenOffline(outage, nodes, { text, command: "tailmox recover" }),
+      next: { text, command: "tailmox recover" },
     };
   }
   if (nodes.some((name) => handled.includes(name))) {
@@ -289,7 +289,7 @@ function failoverAdvice(outage: Outage): Advice | undefined {
       ...quorumNotes(outage),
       ...later.map(({ command }) => `The other guests need a second command: ${command}`),
     ],
-    next: whenOffline(outage, first.failure.nodes, first),
+    next: { text: first.text, command: first.command },
   };
 }
 
@@ -305,29 +305,4 @@ function quorumNotes({ facts, quorate, nodes }: Outage): string[] {
     ...(isSilent ? ["The QDevice gives no vote either, so this may be the side that is cut off."] : []),
     `Without quorum, Proxmox starts no guest. Before you go on, confirm that ${listed(nodes)} ${isOrAre(nodes)} powered off.`,
   ];
-}
-
-/**
- * `failover` and `recover` refuse while the tailnet lists a missing node as online (src/model/splits/force-quorum.ts).
- * The flag that overrides this is never in the line that people paste, because the node may really be running.
- */
-function whenOffline(
-  { facts, quorate, missing }: Outage,
-  nodes: readonly string[],
-  { text, command }: { readonly text: string; readonly command: string },
-) {
-  const peers = facts.members.find(({ here }) => here)?.tailnet?.peers ?? [];
-  const online = missing.unreachable.filter(
-    ({ name, address }) =>
-      (!quorate || nodes.includes(name)) && peers.some((peer) => peer.address === address && peer.online),
-  );
-  if (online.length === 0) return { text, command };
-  const names = listed(namesOf(online));
-  return {
-    text:
-      `The tailnet still lists ${names} as online, as it does for a few minutes after a failure. ` +
-      `When that ends, run ${command}. Before then, it needs --accept-risk alive. ` +
-      `If it does not end, run tailmox check ${online[0]?.name}. To check again`,
-    command: "tailmox status",
-  };
 }

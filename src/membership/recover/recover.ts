@@ -23,17 +23,15 @@ import { assertNotShutOut } from "../../model/inspection/votes.ts";
 import { resolveNode } from "../../model/names.ts";
 import { protectionPart } from "../../model/parts/protection.ts";
 import { partSteps } from "../../model/parts/steps.ts";
+import { type Absence, awaitListing, formatAbsence, probeMissingNodes } from "../../model/splits/absence.ts";
 import {
-  type Absence,
   assertOff,
   forceQuorum,
-  formatAbsence,
   formatNames,
   lanFallbackWarnings,
   missingPrimary,
   primaryRisks,
   primaryWarnings,
-  probeMissingNodes,
   silentQdeviceWarnings,
 } from "../../model/splits/force-quorum.ts";
 import { fencingDanger } from "../../model/votes.ts";
@@ -110,9 +108,10 @@ async function restoreQuorum(
 ): Promise<RecoverResult> {
   const { here } = cluster;
   const phase = ui.progress.phase("Missing", "checking whether the missing nodes are running");
-  const missing = await probeMissingNodes(here, facts, own);
-  phase.warn(missing.map(formatAbsence).join("; ") || "only the QDevice's vote is missing");
+  const probed = await probeMissingNodes(here, facts, own);
+  phase.warn(probed.map(formatAbsence).join("; ") || "only the QDevice's vote is missing");
   if (!options.acceptRisks.includes("alive")) assertNotShutOut(facts);
+  const missing = await awaitListing(here, probed, options, ui.progress);
   if (!options.dryRun) await assertOff(own, missing, options, ui);
   const backupDir = backupPath("recover");
   const forced = planForcedQuorum(own, missing, backupDir);

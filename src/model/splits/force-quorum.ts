@@ -1,17 +1,13 @@
 /**
  * Giving quorum to a minority, which `failover` and `recover` share. If the missing nodes are in fact running, this
- * causes a split brain. The caller therefore probes them with `probeMissingNodes`, and passes `assertOff` before it
+ * causes a split brain. The caller therefore probes them (absence.ts), and passes `assertOff` before it
  * applies `forceQuorum`.
  */
 
-import { formatAgo } from "../../ages.ts";
 import { UserError } from "../../errors.ts";
-import { formatGuests, timeSpan } from "../../format.ts";
-import { clock } from "../../host/clock.ts";
+import { formatGuests } from "../../format.ts";
 import type { Reader } from "../../host/host.ts";
-import { pingHost } from "../../host/ping.ts";
 import { type Failure, waitFor } from "../../host/run.ts";
-import { presentedHostKey } from "../../host/ssh.ts";
 import { joinResults, type Step } from "../../host/step.ts";
 import type { Ui } from "../../host/ui.ts";
 import { parseCorosyncConf, qdeviceAddress } from "../../pve/corosync/conf.ts";
@@ -26,85 +22,20 @@ import { hasTag } from "../../pve/guests/config.ts";
 import type { GuestSetup } from "../../pve/guests/guest.ts";
 import { expectVotes } from "../../pve/pvecm.ts";
 import { primaryOf } from "../../pve/quorum.ts";
-import type { InspectedCluster, InspectedNode } from "../inspection/inspected.ts";
 import type { Partition } from "../inspection/partitions.ts";
 import { WAIT_TAG } from "../records/no-quorum.ts";
+import { type Absence, assertSilent, isOnlyListed } from "./absence.ts";
 import { tryNoteRecovery } from "./receipts.ts";
-
-/** What is known about a node that corosync does not see. */
-export interface Absence {
-  readonly name: string;
-  /** The evidence that it is running. */
-  readonly signs: readonly string[];
-  /** A sentence about where it did not respond. */
-  readonly silence: string;
-}
-
-/** Probes each node outside the partition at all its known addresses, and asks the tailnet about it. */
-export function probeMissingNodes(
-  here: Reader,
-  facts: InspectedCluster,
-  partition: Partition,
-): Promise<Absence[]> {
-  const [{ facts: own }] = partition.members;
-  const missing = facts.members.filter(({ name }) => !partition.names.includes(name));
-  return Promise.all(missing.map((node) => probeNode(here, node, own)));
-}
-
-async function probeNode(
-  here: Reader,
-  { name, address }: InspectedNode,
-  own: InspectedNode,
-): Promise<Absence> {
-  const links = parseCorosyncConf(own.conf ?? "")?.nodes.find((node) => node.name === name)?.links;
-  const known = [address, ...(links?.values() ?? []), own.published?.get(name) ?? ""];
-  const addresses = [...new Set(known)].filter((one) => one !== "");
-  const answers = addresses.map(async (one) => {
-    const [ping, key] = await Promise.all([pingHost(here, one, 3), presentedHostKey(here, one)]);
-    if (key) return [`its SSH server responds at ${one}`];
-    return ping.rttMs.length > 0 ? [`it responds to ping at ${one}`] : [];
-  });
-  const peer = own.tailnet?.peers.find((one) => one.address !== undefined && addresses.includes(one.address));
-  const online = peer?.online ? ["the tailnet still lists it as online"] : [];
-  const seenMs = Date.parse(peer?.lastSeen ?? "");
-  const seen = Number.isNaN(seenMs)
-    ? ""
-    : `; last seen in the tailnet ${formatAgo(seenMs, clock.now(), formatAge)}`;
-  return {
-    name,
-    signs: [...(await Promise.all(answers)).flat(), ...online],
-    silence: `${name} does not respond at ${addresses.join(", ")}${seen}`,
-  };
-}
 
 /** For example "pve1 and pve2". */
 export function formatNames({ names }: Pick<Partition, "names">): string {
   return names.join(" and ");
 }
 
-function formatAge(ms: number): string {
-  return ms < 7_200_000 ? timeSpan(ms) : `${Math.round(ms / 3_600_000)} h`;
-}
-
-export function formatAbsence({ name, silence, signs }: Absence): string {
-  return signs.length === 0 ? silence : `${name} appears to be running: ${signs.join(", ")}`;
-}
-
-/** Throws E_NODE_ALIVE if a missing node shows signs of life, unless the user has accepted that risk. */
-export function assertSilent(missing: readonly Absence[], acceptRisks: readonly string[]): void {
-  const alive = missing.filter(({ signs }) => signs.length > 0);
-  if (alive.length > 0 && !acceptRisks.includes("alive")) {
-    throw new UserError("E_NODE_ALIVE", alive.map(formatAbsence).join("; "), {
-      likely:
-        "the node is running but has lost contact with the cluster, or it went down only a few minutes ago",
-      fix: `test the network from this node with tailmox check ${alive[0]?.name}. Or power ${alive[0]?.name} off, wait 5 min and try again. If you are sure that it can do no harm, add --accept-risk alive`,
-    });
-  }
-}
-
 /**
  * Silence does not prove that a node is powered off, so the user has to confirm it, by typing "yes" or by accepting the
- * risk. `--yes` never counts as that confirmation. Throws E_NODE_ALIVE or E_RISK.
+ * risk. `--yes` never counts as that confirmation. Only a typed "yes" or the risk "alive" outweighs the tailnet's listing,
+ * because a script's node that is itself cut off sees the same. Throws E_NODE_ALIVE or E_RISK.
  */
 export async function assertOff(
   partition: Partition,
@@ -113,13 +44,14 @@ export async function assertOff(
   { ask }: Pick<Ui, "ask">,
   command = "recover",
 ): Promise<void> {
-  assertSilent(missing, acceptRisks);
   const names = missing.map(({ name }) => name).join(" and ");
-  // If only the QDevice is missing, there is no other side.
-  if (missing.length === 0 || acceptRisks.includes("alone")) return;
   const are = missing.length === 1 ? "is" : "are";
   const question = `Has someone confirmed that ${names} ${are} powered off? Type yes`;
-  if (ask && !yes && (await ask.typedYes(question))) return;
+  const confirms = async () => !yes && (await ask?.typedYes(question)) === true;
+  if (isOnlyListed(missing, acceptRisks) && (await confirms())) return;
+  assertSilent(missing, acceptRisks);
+  // If only the QDevice is missing, there is no other side.
+  if (missing.length === 0 || acceptRisks.includes("alone") || (await confirms())) return;
   throw new UserError(
     "E_RISK",
     `cannot confirm from ${formatNames(partition)} that ${names} ${are} powered off`,

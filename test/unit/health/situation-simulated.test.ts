@@ -353,15 +353,13 @@ test.each([
   ["failover", 3, "pve1"],
   ["recover", 2, "pve2"],
 ])(
-  "%s is not the last line on %d nodes while the tailnet's listing would make it refuse",
+  "%s is the last line on %d nodes while the tailnet still lists the node, and waits for that to end",
   (name, nodes, on) =>
     simulate({ nodes }, async (sim) => {
       await sim.addGuest("100", { on, replicas: [on === "pve1" ? "pve2" : "pve1"] });
       await sim.crash("pve1");
       sim.node("pve1").remember(listing).isStale = true;
-      expect(await follow(sim, "pve2")).toBe("status");
-      expect((await statusOn(sim, "pve2")).text).toContain(`When that ends, run tailmox ${name}`);
-      sim.node("pve1").remember(listing).isStale = false;
+      sim.clock.after(120_000, () => Object.assign(sim.node("pve1").remember(listing), { isStale: false }));
       expect(await follow(sim, "pve2")).toBe(name);
       expect([sim.node("pve2").canWrite, sim.runningOn("100")]).toEqual([true, ["pve2"]]);
     }),

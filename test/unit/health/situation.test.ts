@@ -33,9 +33,8 @@ test("the outage began when corosync says, or else when the tailnet last saw the
   expect(situationWith({ ...seen, lostAtMs }).headline).toBe("pve3 has been unreachable for 6 min.");
 });
 
-test("the option that a failover needs is named only while the tailnet lists the node as online", () => {
-  expect(situationWith(withPeer({ Online: true })).next?.text).toContain("--accept-risk alive");
-  expect(situationWith(withPeer({ Online: false })).next?.text).not.toContain("--accept-risk");
+test("a failover is also advised while the tailnet lists the node as online, because it waits by itself", () => {
+  expect(situationWith(withPeer({ Online: true })).next?.command).toBe("tailmox failover pve3");
 });
 
 test("no failover is advised while corosync still counts the node, because it would refuse", () => {

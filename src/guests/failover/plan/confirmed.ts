@@ -7,9 +7,18 @@ import type { Cluster } from "../../../model/cluster.ts";
 import { readPartitions } from "../../../model/inspection/partitions.ts";
 import { readFailovers, updateStarts } from "../../../model/records/failover-file.ts";
 import { dueStart, type Failover, type StartPlan } from "../../../model/records/failovers.ts";
-import { type Absence, formatAbsence, probeMissingNodes } from "../../../model/splits/force-quorum.ts";
+import {
+  type Absence,
+  formatAbsence,
+  hasAnswered,
+  probeMissingNodes,
+  showsLife,
+} from "../../../model/splits/absence.ts";
 import { findGuests } from "./find.ts";
 import type { Allowances, Planned } from "./place.ts";
+
+/** It is recorded among the risks if the owner has confirmed that a node is off although the tailnet listed it as online. */
+export const STALE_LISTING = "stale-listing";
 
 export type Confirmations = ReadonlyMap<string, StartPlan>;
 
@@ -93,7 +102,8 @@ export async function planAgain(
       const planned = found.placed.find(({ guest }) => guest.id === record.guest);
       if (!planned) continue;
       absences ??= await probeOthers(cluster);
-      const absence = absences.find(({ name, signs }) => name === record.fromNode && signs.length > 0);
+      const isAlive = risks.includes(STALE_LISTING) ? hasAnswered : showsLife;
+      const absence = absences.find((one) => one.name === record.fromNode && isAlive(one));
       const alive = absence && formatAbsence(absence);
       const why = differenceOf(record, planned) ?? (risks.includes("alive") ? undefined : alive);
       if (why === undefined) placed.push(planned);

@@ -97,12 +97,17 @@ export async function failPve1(sim: Simulator, spec: GuestSpec = {}): Promise<st
 }
 
 /** Ends a failover on pve2 as it is about to run a matching command. */
-export function killBefore(sim: Simulator, command: RegExp, options: Partial<FailoverOptions> = {}) {
+export function killBefore(
+  sim: Simulator,
+  command: RegExp,
+  options: Partial<FailoverOptions> = {},
+  ask?: Ask,
+) {
   return sim.runUntilKilled("pve2", Number.POSITIVE_INFINITY, (cluster, ui) => {
     const process = [...sim.node("pve2").processes].at(-1) ?? { isAlive: false };
     before(sim, command, () => {
       process.isAlive = false;
     });
-    return failover(options)(cluster, ui);
+    return failover(options)(cluster, { ...ui, ask: ask ?? ui.ask });
   });
 }
