@@ -266,7 +266,7 @@ async function act(
 }
 
 function closing(
-  { outcome, node, nodes, alone, guests, diskless }: FailoverResult,
+  { outcome, node, nodes, survivesReboot, guests, diskless }: FailoverResult,
   overview: FailoverOverview,
 ): string[] {
   if (outcome === "nothing to do") return ["No guest was failed over."];
@@ -275,7 +275,9 @@ function closing(
       ? "Repair or replace the pool, as tailmox help failures describes. Replication to it then resumes by itself. "
       : `When ${nodes ? "site " : ""}${node} returns, tailmox saves the guests' unreplicated changes. `) +
       "Until then, do not enable or delete their replication jobs.",
-    ...(alone ? ["If this node reboots, it loses quorum. In that case, run this command again."] : []),
+    ...(survivesReboot === false
+      ? ["If this node reboots, it loses quorum. In that case, run this command again."]
+      : []),
     "To see the state of the failover: tailmox failover",
     ...failbackCommands(
       overview,

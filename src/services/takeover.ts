@@ -1,3 +1,4 @@
+import { readWorkingAlone, workAlone } from "../guests/failover/alone.ts";
 import { findUnfinished, finishFailover } from "../guests/failover/finish.ts";
 import { readRun, SERVICE } from "../guests/failover/handover.ts";
 import { readOwnRecords, watchNode } from "../guests/unreplicated/service.ts";
@@ -37,6 +38,7 @@ export async function serveFailovers(cluster: Cluster): Promise<void> {
       );
       for (const lost of nodes) ensure(`finish ${lost}`, () => finishing);
     }
+    if (await readWorkingAlone(cluster.here)) ensure("work alone", () => workAlone(cluster));
     if (watching.size === 0) break;
     await Promise.race([clock.sleep(3_000), ...watching.values()]);
   }

@@ -2,6 +2,7 @@ import { formatState } from "../../src/host/state-file.ts";
 import { SETTINGS_STATE } from "../../src/model/records/settings.ts";
 import { START_WITHOUT_QUORUM, type StartMode } from "../../src/model/settings/keys.ts";
 import { parseSettings } from "../../src/model/settings/settings.ts";
+import { OFFLINE_ISLAND } from "./programs/linux.ts";
 import type { Simulator } from "./simulator.ts";
 import type { SimNode } from "./world.ts";
 
@@ -19,6 +20,13 @@ export async function setStartMode(sim: Simulator, mode: StartMode): Promise<voi
   });
   await sim.applySettings();
   for (const node of sim.nodes) node.sync();
+}
+
+/** Only these nodes are without internet from now on. */
+export async function cutInternet(sim: Simulator, ...names: readonly string[]): Promise<void> {
+  for (const node of sim.nodes) node.island = names.includes(node.name) ? OFFLINE_ISLAND + node.id : 0;
+  sim.networkChanged();
+  await sim.wait(10_000);
 }
 
 /** Cuts the node's power if it is on, and boots it without contact. `sim.partition()` lets the sites meet. */

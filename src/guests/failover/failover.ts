@@ -45,6 +45,7 @@ import {
 } from "../../model/splits/force-quorum.ts";
 import { readDatabase } from "../../pve/database.ts";
 import { type GuestSetup, readSetup } from "../../pve/guests/guest.ts";
+import { isMinority, whyNotUnattended } from "./alone.ts";
 import { closingSteps } from "./cards.ts";
 import { holdService, SERVICE } from "./handover.ts";
 import { lostNotes, mustBeNamed, readLostDisks } from "./lost-disks.ts";
@@ -80,6 +81,8 @@ export interface FailoverResult {
   readonly nodes?: readonly string[];
   /** Whether this command had to force quorum on the remaining nodes. */
   readonly alone: boolean;
+  /** Only if their quorum is forced: whether it returns by itself after a reboot. */
+  readonly survivesReboot?: boolean;
   readonly guests: readonly {
     readonly guest: string;
     readonly on: string;
@@ -147,10 +150,18 @@ async function failOverOnce(
     ...(await describeExtent(cluster, named, partition.names)),
   );
   const unrouted: string[] = [];
+  const moving = placed.map(({ guest }) => guest);
+  const isForced = hasWork && isMinority(partition);
+  const whyNotAgain = isForced
+    ? await whyNotUnattended(cluster, inspection.facts, partition, moving)
+    : undefined;
+  const others = [...config.members.keys()].filter((name) => name !== here.name);
+  const lasting = isForced && whyNotAgain === undefined && { aloneWithout: others };
   const result = {
     node: named.site ?? options.node,
     ...(named.site !== undefined && { nodes }),
     alone: hasWork && !partition.quorate,
+    ...(isForced && { survivesReboot: lasting !== false }),
     guests: placed.map(
       ({ guest, node: on, copiedMs, restore, point, adjustments, cards, remarks, unknowns }) => ({
         guest: guest.id,
@@ -185,7 +196,10 @@ async function failOverOnce(
       ...(await partSteps(protectionPart, [here])),
       ...(partition.quorate ? [] : [forceQuorum(partition)]),
       ...(await leftoverSteps(cluster, remaining, nodes, chosen.placed)),
-      ...(await failoverSteps(cluster, remaining, outage, chosen, { ...options, acceptRisks })),
+      ...(await failoverSteps(cluster, remaining, { ...outage, ...lasting }, chosen, {
+        ...options,
+        acceptRisks,
+      })),
     ];
     const restoring = await restoreSteps(cluster, remaining, outage, chosen);
     const closing = await closingSteps(cluster, outage, chosen, unrouted);
@@ -193,7 +207,6 @@ async function failOverOnce(
   };
   const failedNodes = formatNames({ names: down });
   const facts = await readClusterFacts(here);
-  const moving = placed.map(({ guest }) => guest);
   const stopped = lost.filter(({ guest }) => moving.some(({ id }) => id === guest.id));
   const losses =
     placed.length === stopped.length
@@ -208,6 +221,7 @@ async function failOverOnce(
           ...neededGuestWarnings(facts, moving),
         ];
   losses.push(...lostNotes(stopped));
+  if (whyNotAgain) losses.push(`Quorum does not return by itself after a reboot, because ${whyNotAgain}.`);
   const unmanaged = placed.flatMap(({ cards }) => cards).filter(({ kind }) => kind === "disabled");
   if (unmanaged.length > 0) losses.push(unmanaged.some(({ why }) => why) ? ENABLE_AFTERWARDS : NOT_ENABLED);
   const moved = [

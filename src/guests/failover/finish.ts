@@ -6,7 +6,7 @@
  * - The failed node has returned before the guest was reassigned, and keeps it.
  * - `START_ATTEMPTS` have failed. The guest is then a finding, also after the record has been closed.
  *
- * The service never forces quorum. It never starts a guest on shared storage while the failed node is away, because it
+ * It waits for quorum, which only alone.ts may force. It never starts a guest on shared storage while the failed node is away, because it
  * cannot know that the node is still powered off.
  */
 

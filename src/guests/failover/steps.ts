@@ -34,6 +34,7 @@ import { isShared, storageOf } from "../../pve/guests/storage.ts";
 import type { ClusterConfig } from "../../pve/nodes.ts";
 import { syncNode } from "../../pve/publish-address.ts";
 import { changesOf } from "../network/rewire.ts";
+import { keepWorkingAlone } from "./alone.ts";
 import { prepareNetwork } from "./cards.ts";
 import { holdService, releaseService, SERVICE } from "./handover.ts";
 import { stopOnOldNode } from "./lost-disks.ts";
@@ -54,7 +55,7 @@ import { type Failures, startSteps } from "./start.ts";
 export async function failoverSteps(
   cluster: Cluster,
   remaining: readonly Host[],
-  { nodes, down, diskless = [] }: Outage,
+  { nodes, down, diskless = [], aloneWithout }: Outage,
   candidates: Candidates,
   allowances?: Allowances,
 ): Promise<Step[]> {
@@ -94,6 +95,7 @@ export async function failoverSteps(
     ...(allowances || candidates.placed.length > 0
       ? [pauseReplication(cluster, remaining, nodes, candidates, allowances)]
       : []),
+    ...(aloneWithout ? [keepWorkingAlone(cluster.here.name, aloneWithout)] : []),
     ...(promoted.length > 0 ? [promoteReplicas(cluster, promoted, failures)] : []),
     ...prepareNetwork(cluster, placed),
     ...(placed.length > 0 ? [reassignGuests(cluster, { ...candidates, placed }, diskless, failures)] : []),

@@ -141,7 +141,11 @@ async function restoreQuorum(
   return { outcome: "recovered", ...result };
 }
 
-export function planForcedQuorum(side: Partition, missing: readonly Absence[], backupDir: string): Plan {
+export function planForcedQuorum(
+  side: Partition,
+  missing: readonly Pick<Absence, "name">[],
+  backupDir: string,
+): Plan {
   const names = missing.map(({ name }) => name).join(" and ");
   const usesHa = side.members[0].facts.usesHa;
   const danger = fencingDanger(side.names.map((name) => ({ name, votes: 1, online: true })));

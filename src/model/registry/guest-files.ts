@@ -4,6 +4,7 @@ import { SAVED_SPACE_STATE } from "../records/saved-space.ts";
 import { THIN_SAMPLES_STATE, ZFS_SAMPLES_STATE } from "../records/space-samples.ts";
 import { THIN_POOLS_STATE } from "../records/thin-pools.ts";
 import { DAILY_CHANGES_STATE } from "../records/unusual-changes.ts";
+import { WORKING_ALONE_STATE } from "../records/working-alone.ts";
 import { type Installed, READ_BY_SCRIPT } from "./installed.ts";
 
 /** The part of the registry with a node's files for its guests' replicas, restore points and backups. */
@@ -181,5 +182,14 @@ export const GUEST_FILES: readonly Installed[] = [
     apt: "remove",
     state: THIN_SAMPLES_STATE,
     isShareable: true,
+  },
+  {
+    names: [WORKING_ALONE_STATE.path],
+    purpose: "Your decision that this node works alone during a failover, also after a reboot",
+    createdBy: "`failover`, on a single node without quorum",
+    removedBy: "`tailmox-takeover.service`, when another node is seen or the failover ends",
+    leave: "delete",
+    undo: "delete",
+    state: WORKING_ALONE_STATE,
   },
 ];

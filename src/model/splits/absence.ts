@@ -3,7 +3,7 @@
  * because the control server goes on listing a device for minutes after it has lost power.
  */
 
-import { formatAgo } from "../../ages.ts";
+import { ageOf, formatAgo } from "../../ages.ts";
 import { UserError } from "../../errors.ts";
 import { timeSpan } from "../../format.ts";
 import { clock } from "../../host/clock.ts";
@@ -134,7 +134,7 @@ const PROBE_EVERY_MS = 10_000;
 function listingWaitMs(missing: readonly Absence[], acceptRisks: readonly string[]): number {
   if (!isOnlyListed(missing, acceptRisks)) return 0;
   const nowMs = clock.now();
-  const ages = missing.filter(showsLife).map(({ lostAtMs = nowMs }) => Math.max(0, nowMs - lostAtMs));
+  const ages = missing.filter(showsLife).map(({ lostAtMs = nowMs }) => ageOf(lostAtMs, nowMs) ?? 0);
   return Math.max(0, LISTING_WAIT_MS - Math.min(...ages));
 }
 

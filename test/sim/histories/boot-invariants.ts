@@ -8,6 +8,8 @@ import { hasDisks, type Invariants } from "./invariants.ts";
 import { settingOn } from "./step-invariants.ts";
 
 const START_WITHIN_MS = 60_000;
+/** A primary first waits for internet, and then for the other node. */
+const PRIMARY_WAITS_MS = 400_000;
 /** How old a node's knowledge of what the others know may be. */
 const NEWS_MS = 16_000;
 
@@ -95,7 +97,7 @@ export class BootInvariants {
 
   private noteBoot(node: SimNode): void {
     const record = node.remember(bootRecord);
-    record.image = node.db.nodeNames.length > 1 ? node.db.image : undefined;
+    record.image = node.db.nodeNames.length > 1 ? contentOf(node) : undefined;
     record.quorateMs = this.sim.clock.monotonic();
     if (this.hasChangedMode && !node.units.has(START_UNIT)) return;
     for (const id of this.ids) {
@@ -124,8 +126,9 @@ export class BootInvariants {
     const record = node.remember(bootRecord);
     const { off, movedSinceMs } = record;
     const nowMs = this.sim.clock.monotonic();
-    if (node.votes.present > 1) record.image = undefined;
-    if (record.image !== undefined && record.image !== node.db.image)
+    if (node.votes.present > 1 || (node.isQuorate && this.invariants.alone.isAllowed(node)))
+      record.image = undefined;
+    if (record.image !== undefined && record.image !== contentOf(node))
       this.violation ??= `an isolated boot has changed the database of ${node.name}`;
     if (record.image !== undefined && record.started.size > 0) this.seen.add("unchanged database");
     if (node.isQuorate || !node.isMounted) record.quorateMs = nowMs;
@@ -151,10 +154,16 @@ export class BootInvariants {
       0,
     );
     const othersMs = 1_000 * delaysS + (this.ids.length - 1) * this.sim.slowStartMs;
-    if (this.sim.clock.monotonic() - quorateMs <= START_WITHIN_MS + othersMs) return;
+    const primaryMs = node.db.votesOf([node.name]) === 2 ? PRIMARY_WAITS_MS : 0;
+    if (this.sim.clock.monotonic() - quorateMs <= START_WITHIN_MS + othersMs + primaryMs) return;
     if (why) this.seen.add(why);
     else this.violation ??= `the covered guest ${id} has not started on ${node.name}`;
   }
+}
+
+/** Unlike the database's image, it lacks the labels with which the histories follow it. */
+function contentOf({ db }: SimNode): string {
+  return JSON.stringify([db.version, [...db.files]]);
 }
 
 /** Without its snapshots. */

@@ -12,6 +12,7 @@ npm run histories -- 407-9000/11    the same for the multiples of 11, which play
 npm run histories -- 403-9000/13    the same for the multiples of 13, which play Proxmox's slow tasks
 npm run histories -- 1044-9000/4    the same for the multiples of 4, most of which play repairs by hand
 npm run histories -- 100000-100500  the same for two nodes with a primary site
+npm run histories -- 500000-500500  the same for a node that reboots while it works alone
 npm run histories -- 1000000-1000100  the same for well filled pools, whose guests overwrite their data
 npm run histories -- 1-9000 --thin  the same on LVM-thin; this option also works for a single seed
 npm run histories -- 1-99 --watched the same with the monitors, and days without the owner; also for a single seed

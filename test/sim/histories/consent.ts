@@ -28,6 +28,7 @@ function accept(setup: Setup, invocation: Invocation, plan: string): void {
     invariants.choices.announceSwitch(id, command, setup.sim.node(name));
   // Quorum is forced only with --accept-risk node-is-off. Any guest may then be moved on one side only.
   if (plan.includes("lower the expected votes")) for (const id of ids) invariants.instances.allowTwice(id);
+  if (plan.includes("work alone again after a reboot")) invariants.alone.allow(here);
   if (/This permanently destroys (?:unreplicated data|a state|what guest|the disks)/.test(plan))
     invariants.writes.giveUpSaved(plan);
   for (const [, name = "", list = ""] of plan.matchAll(/on (\w+), discard the changes to (.+)/g))

@@ -5,6 +5,7 @@ import { HOLD_ERRORS } from "../programs/protect.ts";
 import { ignoreExit } from "../programs/replication.ts";
 import type { Simulator } from "../simulator.ts";
 import type { SimNode } from "../world.ts";
+import { WorkingAlone } from "./alone.ts";
 import { Choices } from "./choices.ts";
 import { Edits } from "./edits.ts";
 import type { Command } from "./history.ts";
@@ -35,6 +36,7 @@ export const UNFINISHED = [
  * 5. After the owner has followed `doctor` (advice.ts), each guest runs exactly once, with the history that the owner
  *    chose last (choices.ts).
  * 6. In the end, no job is disabled and HA ignores no guest, unless a record still owes that back (pauses.ts).
+ * 7. No service forces quorum, unless the owner has decided that for the present outage (alone.ts).
  */
 export class Invariants {
   readonly writes: Writes;
@@ -43,6 +45,7 @@ export class Invariants {
   readonly splits: Splits;
   readonly edits: Edits;
   readonly stops: Stops;
+  readonly alone: WorkingAlone;
   /** The guests that the owner has deleted, or removed with their node. */
   readonly givenUp = new Set<string>();
   /** The guests of which the owner has shut down an instance, with `tailmox guest` or for a `recover --keep` that did not complete. */
@@ -68,6 +71,7 @@ export class Invariants {
   ) {
     this.writes = new Writes(sim);
     this.instances = new Instances(sim);
+    this.alone = new WorkingAlone(sim);
     this.splits = new Splits(sim);
     this.choices = new Choices(sim, ids, this.splits);
     this.edits = new Edits(sim, this.splits);
@@ -80,6 +84,7 @@ export class Invariants {
     sim.clock.every(2_000, () => {
       this.stops.follow();
       this.choices.spreadNews();
+      this.violation ??= this.alone.violation();
       this.followHa();
       this.excuseFullPools();
       if (sim.clock.monotonic() % 30_000 < 2_000 || this.choices.hasNewInstance()) this.write();

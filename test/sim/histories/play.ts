@@ -7,6 +7,7 @@ import { isFencing } from "../programs/ha.ts";
 import { simulate } from "../simulator.ts";
 import { COROSYNC_MASK, type SimNode } from "../world.ts";
 import { followAdvice } from "./advice.ts";
+import { WORKS_ALONE } from "./alone.ts";
 import { doBeforeBoot, isRouter } from "./boots.ts";
 import { doByHand, runJobs } from "./by-hand.ts";
 import { doEveryday } from "./everyday.ts";
@@ -53,6 +54,7 @@ export async function play(history: History): Promise<Played> {
       (history.settings ?? history.startMode ?? (history.points || undefined)) &&
       startTimers(sim, history.settings?.everyS ?? 300);
     await playEvents(setup, eventsOf(history), played);
+    if (setup.invariants.alone.count > 0) played.outcomes.push({ what: WORKS_ALONE, end: "completed" });
     const silence = history.watched ? new Silence(setup) : undefined;
     await silence?.assertNamed(played);
     await finish(setup, played, stopTimers);

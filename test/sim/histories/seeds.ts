@@ -28,12 +28,16 @@ export const TASKS = { every: 13, first: 403 };
 export const REPAIRED = { every: 4, first: 1044 };
 /** From this seed on, every cluster has two nodes and a primary site. */
 export const FIRST_WITH_PRIMARY = 100_000;
+/** From this seed on, the node that has taken over reboots while its failover is open. */
+export const FIRST_WITH_REBOOTS = 500_000;
 /** From this seed on, the guests have real sizes and overwrite their data. */
 export const FIRST_WITH_CHURN = 1_000_000;
 
 /** A seed names the same history for as long as this file and the lists in history.ts stay the same. */
 export function historyOf(seed: number): History {
   if (seed >= FIRST_WITH_CHURN) return sample(historyWithChurn, seed);
+  if (seed >= FIRST_WITH_REBOOTS)
+    return sample(withReboots(seed % 2 === 0 ? withBoots(history) : history), seed);
   if (seed < FIRST_WITH_PRIMARY) return draw(seed);
   // The guests begin on pve1.
   return { ...draw(seed), nodes: 2, qdevice: undefined, primary: seed % 5 === 1 ? "pve2" : "pve1" };
@@ -371,5 +375,39 @@ function withBoots(usual: fc.Arbitrary<History>): fc.Arbitrary<History> {
       ...guests,
       slowStartS,
       events: [...events, ...drawn.events.slice(0, more)],
+    }));
+}
+
+/** After the first guest's node has failed too, `node` selects the original one with 0, and the one that took over with 1. */
+const bootOf = (node: number, ...kinds: readonly Event["kind"][]) =>
+  fc
+    .tuple(eventOf(...kinds), fc.constantFrom(150, 150, 150, 400, 4, 40, 70))
+    .map(([one, seconds]) => ({ ...one, node, seconds }));
+const survivorBoots = bootOf(1, "boot", "boot", "boot", "isolated boot");
+const originalBoots = bootOf(0, "boot", "isolated boot", "isolated boot");
+const inTheMeantime = fc.oneof(ahead, whole("failover", "failback --undo"), anyEvent);
+const REBOOT_EPISODES: typeof EPISODES = [
+  [3, powerFailure, survivorBoots, inTheMeantime],
+  [3, powerFailure, survivorBoots, originalBoots, inTheMeantime, heal, ...aftermath],
+  [4, powerFailure, originalBoots, inTheMeantime, survivorBoots, inTheMeantime, heal, ...aftermath],
+  [2, powerFailure, originalBoots, inTheMeantime, eventOf("crash"), survivorBoots, inTheMeantime],
+  [1, whole("failback --undo"), eventOf("crash"), survivorBoots],
+  [1, originalBoots, powerFailure, eventOf("crash"), survivorBoots],
+];
+
+function withReboots(usual: fc.Arbitrary<History>): fc.Arbitrary<History> {
+  const votes = fc.constantFrom<Partial<History>[]>(
+    { primary: "pve1" },
+    { primary: "pve1" },
+    {},
+    { qdevice: "at home" },
+    { nodes: 3, homeNodes: 2 },
+  );
+  const outage = fc.tuple(settled("site loses power"), settled("failover"));
+  return fc
+    .tuple(usual, votes, outage, eventsFrom(REBOOT_EPISODES, 2))
+    .map(([drawn, layout, first, events]) => ({
+      ...{ ...drawn, nodes: 2, homeNodes: 1, qdevice: undefined, ...layout },
+      events: [...first, ...events],
     }));
 }

@@ -148,7 +148,10 @@ function isReachable({ world, node }: Call, port: number | "ping", address = "")
 }
 
 /** The control server goes on listing a failed device as online for some minutes. */
-export const listing = () => ({ isStale: false });
+export const listing = (): { isStale: boolean; lastSeenMs?: number } => ({ isStale: false });
+
+/** From this island on, a node does not reach the control server either. On the others, it only misses some nodes. */
+export const OFFLINE_ISLAND = 10;
 
 /** What the control server calls a node, and the hostname that the node has reported to it, if a test sets them. */
 export const deviceNames = (): { name?: string; hostname?: string } => ({});
@@ -161,6 +164,7 @@ function tailscaleStatus({ world, node }: Call): string {
     TailscaleIPs: [one.address, `fd7a:115c:a1e0::${one.address.split(".")[3]}`],
     Tags: ["tag:tailmox"],
     Online: node.reaches(one) || one.remember(listing).isStale,
+    LastSeen: new Date(one.remember(listing).lastSeenMs ?? "0001-01-01T00:00:00Z").toISOString(),
     PrimaryRoutes: routesOf(world).primaryRoutesOf(one),
     CurAddr: `${one.lanAddress}:41641`,
   });
@@ -169,7 +173,7 @@ function tailscaleStatus({ world, node }: Call): string {
     Version: "1.102.3",
     TUN: true,
     BackendState: "Running",
-    Self: device(node),
+    Self: { ...device(node), Online: node.island < OFFLINE_ISLAND },
     Peer: Object.fromEntries(peers),
   });
 }

@@ -132,7 +132,7 @@ describe("a plan warns before HA is left without a spare vote", () => {
       const side = { members, names, votes: names.length, quorate: false } as Partial<
         Omit<Partition, "members">
       > as Partition;
-      const missing = ["pve3", "pve4"].map((name) => ({ name, signs: [], silence: "It does not respond." }));
+      const missing = ["pve3", "pve4"].map((name) => ({ name }));
       return planForcedQuorum(side, missing, "/backup").losses.filter((line) => line.startsWith("!! HA"));
     };
     expect(recover(["pve1", "pve2"])).toEqual(about("pve1 or pve2"));

@@ -1,6 +1,13 @@
 import { expect, test } from "bun:test";
+import { WORKS_ALONE } from "../../sim/histories/alone.ts";
 import { hardlyCompleted, search, seedsFrom } from "../../sim/histories/search.ts";
-import { FIRST_WITH_PRIMARY, POINTS, REPAIRED, TASKS } from "../../sim/histories/seeds.ts";
+import {
+  FIRST_WITH_PRIMARY,
+  FIRST_WITH_REBOOTS,
+  POINTS,
+  REPAIRED,
+  TASKS,
+} from "../../sim/histories/seeds.ts";
 import { NAMED, QUIET } from "../../sim/histories/silence.ts";
 import { isShortRun, shortened } from "../../slice.ts";
 
@@ -53,4 +60,15 @@ test(`${ON_THIN.length} random histories keep the invariants on LVM-thin`, async
     failures.push(`${failure} (npm run histories -- ${seed} --thin --shrink)`),
   );
   expect(failures).toEqual([]);
+}, 900_000);
+
+const REBOOTS = shortened(seedsFrom(FIRST_WITH_REBOOTS + 1, FIRST_WITH_REBOOTS + 40), 8);
+
+test(`${REBOOTS.length} random histories keep the invariants when a node reboots during its failover`, async () => {
+  const failures: string[] = [];
+  const { outcomes } = await search(REBOOTS, {}, (seed, failure) =>
+    failures.push(`${failure} (npm run histories -- ${seed} --shrink)`),
+  );
+  expect(failures).toEqual([]);
+  if (!isShortRun()) expect(outcomes.filter(({ what }) => what === WORKS_ALONE).length).toBeGreaterThan(5);
 }, 900_000);

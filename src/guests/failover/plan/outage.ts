@@ -16,6 +16,8 @@ export interface Outage {
   readonly down: readonly string[];
   /** The guests that the owner has named, and whose disks are lost although their node is online. */
   readonly diskless?: readonly string[];
+  /** All other nodes, if this one is to work without them also after a reboot (../alone.ts). */
+  readonly aloneWithout?: readonly string[];
 }
 
 /** The online nodes on which a failover works. One node of a site may have replicas of another's guests. */
