@@ -11,10 +11,12 @@ import { newerThere } from "../host/program.ts";
 import { applySteps, type Plan, type Step } from "../host/step.ts";
 import { agreed, type Consent, type Ui } from "../host/ui.ts";
 import type { Cluster } from "../model/cluster.ts";
+import { describeInternetWait } from "../model/no-quorum/internet-wait.ts";
 import { protectionPart } from "../model/parts/protection.ts";
 import { partSteps } from "../model/parts/steps.ts";
 import { WAIT_TAG } from "../model/records/no-quorum.ts";
 import { QDEVICE_STATE } from "../model/records/qdevice.ts";
+import { readSettings } from "../model/settings/settings.ts";
 import { withShownLock } from "../model/shown-lock.ts";
 import { type Sites, siteWith } from "../model/sites/sites.ts";
 import { fencingWarnings, formatVoters } from "../model/votes.ts";
@@ -103,7 +105,9 @@ async function planPrimarySite(cluster: Cluster, wanted: string | undefined): Pr
     steps,
     forecast: `Votes afterwards: ${formatVoters(voters)}.`,
     losses: [
-      ...(to === undefined ? [] : [price, secondStart]),
+      ...(to === undefined
+        ? []
+        : [price, describeInternetWait(await readSettings(cluster.here), to), secondStart]),
       ...fencingWarnings(hasHaResources(await cluster.here.text(HA_RESOURCES)), voters),
     ],
   };

@@ -7,6 +7,8 @@
  * 3. As soon as there is quorum, Proxmox's `pve-guests` takes over. It leaves running guests alone.
  * 4. `pve-guests` gives up if quorum is lost again, so this watches until it has ended, and starts what it has left.
  *
+ * Before all that, the node of a primary site waits for internet (src/guests/no-quorum/internet.ts).
+ *
  * Whatever the owner has put before `pve-guests`, or has done to keep it from running, also holds here
  * (src/guests/no-quorum/boot-order.ts).
  */
@@ -19,6 +21,7 @@ import {
   urgentGuests,
 } from "../guests/no-quorum/boot-order.ts";
 import { unfitError } from "../guests/no-quorum/fit.ts";
+import { awaitInternet } from "../guests/no-quorum/internet.ts";
 import {
   askNodes,
   type NodeView,
@@ -88,6 +91,8 @@ export async function startAtBoot(cluster: Cluster): Promise<void> {
   // systemd restarts a pve-cluster that failed at first.
   await waitFor(60_000, 500, async () => (await readMembers(here)) !== undefined);
   const beganMs = clock.monotonic();
+  // A fault in this wait must not keep the guests off.
+  await awaitInternet(cluster).catch((error: unknown) => console.error(reasonOf(error)));
   const boot: Boot = {
     cluster,
     beganMs,

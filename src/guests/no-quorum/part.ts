@@ -1,4 +1,5 @@
 import { isCovered, MAY_RUN_TWICE, whyNotChosen, whyNotCovered } from "../../model/no-quorum/coverage.ts";
+import { describeInternetWait } from "../../model/no-quorum/internet-wait.ts";
 import { allowGuests, allowsExactly, whyModuleUnfit } from "../../model/no-quorum/module.ts";
 import {
   hasCurrentStartUnit,
@@ -9,24 +10,28 @@ import {
 import type { Part, PartStep } from "../../model/parts/part.ts";
 import type { Problem } from "../../model/problem.ts";
 import { readNeeded, START_TAG, START_UNIT, UNFIT_PROBLEM, WAIT_TAG } from "../../model/records/no-quorum.ts";
-import { START_WITHOUT_QUORUM, type StartMode } from "../../model/settings/keys.ts";
+import { START_WITHOUT_QUORUM, type StartMode, WAIT_FOR_INTERNET } from "../../model/settings/keys.ts";
 import { hasTag } from "../../pve/guests/config.ts";
 import type { GuestSetup } from "../../pve/guests/guest.ts";
 import { QUORUM_WAIT_MS } from "./boot-order.ts";
 import { CHECKED_FILE, readFingerprint, unfitError } from "./fit.ts";
+import { readInternetWait } from "./internet.ts";
 
 /** Installs the unit, and keeps the module ready, so that a covered guest can also reboot itself during an outage. */
 export const startPart: Part = {
   id: "start-without-quorum",
   title: "starting guests without quorum",
-  settings: [START_WITHOUT_QUORUM],
+  settings: [START_WITHOUT_QUORUM, WAIT_FOR_INTERNET],
   async plan({ cluster, node, settings }) {
     const { here } = cluster;
     const mode = settings.get(START_WITHOUT_QUORUM) ?? "off";
     const allowing = async (guests: readonly GuestSetup[]) =>
       (await allowsExactly(here, guests)) ? [] : [allow(guests)];
     if (mode === "off") {
-      const mustRemove = settings.texts.has(START_WITHOUT_QUORUM.key) && (await hasStartUnit(here));
+      // The same unit makes a primary site wait for internet.
+      const waits = (await readInternetWait(here, settings)) !== undefined;
+      if (waits && !(await hasCurrentStartUnit(here))) return { steps: [INSTALL] };
+      const mustRemove = !waits && settings.texts.has(START_WITHOUT_QUORUM.key) && (await hasStartUnit(here));
       return mustRemove ? { steps: [REMOVE] } : { steps: await allowing([]), isBookkeeping: true };
     }
     if (!(await hasCurrentStartUnit(here))) return { steps: [INSTALL] };
@@ -45,8 +50,10 @@ export const startPart: Part = {
       problems: guests.flatMap((guest) => taggedInVain(mode, guest)),
     };
   },
-  async preview({ cluster, settings }) {
+  async preview({ cluster, settings }, before) {
     const mode = settings.get(START_WITHOUT_QUORUM) ?? "off";
+    const { key } = WAIT_FOR_INTERNET;
+    if (settings.texts.get(key) !== before.texts.get(key)) return [describeInternetWait(settings)];
     const lines = mode === "off" ? [] : [choice(mode)];
     for (const node of (await cluster.config()).members.keys()) {
       const [guests, needed] = await Promise.all([cluster.guests.list(node), readNeeded(cluster.here, node)]);

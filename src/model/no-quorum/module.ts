@@ -4,7 +4,7 @@
  */
 
 import { lastLines } from "../../format.ts";
-import type { Argv, Host, Reader } from "../../host/host.ts";
+import type { Argv, Host, Reader, Writer } from "../../host/host.ts";
 import { CHECK_NO_QUORUM } from "../../host/programs.ts";
 import { commandFailed, runOrThrow } from "../../host/run.ts";
 import MODULE_TEXT from "../../host/scripts/no-quorum.pl" with { type: "text" };
@@ -64,20 +64,30 @@ export async function allowGuests(
   const what = `list the guests that may start without quorum in ${GUESTS_FILE}`;
   await node.change({ what, undo: `rm ${GUESTS_FILE}` }, async (writer) => {
     if (guests.length > 0) {
-      // The hooks of an unprivileged container load the module as another user.
-      await runOrThrow(writer, ["install", "-d", "-m", "755", MODULE_DIR], commandFailed(node));
       // qmeventd completes the reboot of a VM. Running VMs reconnect to it.
       const events = dropIn("qmeventd.service");
       const isFirst = (await writer.text(GUESTS_FILE)) === undefined;
-      await installUnit(writer, {
-        files: [MODULE, STOP_FILE, events, ...guests.flatMap(filesOf)],
-        start: [STOP_UNIT],
-        unlessMasked: [STOP_UNIT],
-      });
+      await installModule(writer, [events, ...guests.flatMap(filesOf)]);
       if (isFirst) await writer.run(["systemctl", "try-restart", "qmeventd.service"], { timeoutMs: 30_000 });
     }
     const ids = new Set([...(keepsOthers ? await readAllowed(writer) : []), ...guests.map(({ id }) => id)]);
     await writer.write(GUESTS_FILE, [...ids].map((id) => `${id}\n`).join(""), 0o644);
+  });
+}
+
+/** For a node with quorum that holds `pve-guests` back, while the owner may start guests by hand. */
+export function stopGuestsAtShutdown(node: Host): Promise<void> {
+  const change = { what: `start ${STOP_UNIT}`, undo: `systemctl stop ${STOP_UNIT}` };
+  return node.change(change, (writer) => installModule(writer, []));
+}
+
+async function installModule(writer: Writer, dropIns: readonly InstalledFile[]): Promise<void> {
+  // The hooks of an unprivileged container load the module as another user.
+  await runOrThrow(writer, ["install", "-d", "-m", "755", MODULE_DIR], commandFailed(writer));
+  await installUnit(writer, {
+    files: [MODULE, STOP_FILE, ...dropIns],
+    start: [STOP_UNIT],
+    unlessMasked: [STOP_UNIT],
   });
 }
 

@@ -42,9 +42,9 @@ export const PERMANENT_UNITS: readonly Units[] = [
     sources: ["src/services/start-guests.ts"],
     part: "start-without-quorum",
     purpose:
-      "[Starts the chosen guests](../howto/quorum.md#start-guests-without-quorum) if the node boots without quorum. The tags `tailmox-start-without-quorum` and `tailmox-wait-for-quorum` include and exclude a guest.",
-    createdBy: "The setting `start-without-quorum`, on all nodes",
-    removedBy: "Setting it to `off`",
+      "[Starts the chosen guests](../howto/quorum.md#start-guests-without-quorum) if the node boots without quorum, and makes a primary site wait for internet. The tags `tailmox-start-without-quorum` and `tailmox-wait-for-quorum` include and exclude a guest.",
+    createdBy: "The setting `start-without-quorum`, on all nodes, and `wait-for-internet` on a primary",
+    removedBy: "Setting both to `off`",
     leave: "step",
     undo: "step",
     apt: "remove",

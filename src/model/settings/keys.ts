@@ -57,6 +57,22 @@ export const START_WITHOUT_QUORUM: Setting<StartMode> = {
   schema: startMode,
 };
 
+const INTERNET_WAITS = "expected off, or a time of at most 1h, such as 10m";
+/** A cable or DSL router can take several minutes to connect. */
+export const DEFAULT_INTERNET_WAIT_MS = 300_000;
+
+/** In milliseconds. */
+export const WAIT_FOR_INTERNET: Setting<number> = {
+  key: "wait-for-internet",
+  meaning:
+    "How long the node of a primary site keeps its guests off when it boots without internet, because they may have been failed over: up to 1h, or off.",
+  byDefault: "5m",
+  schema: z
+    .string()
+    .transform((text) => (text === "off" ? 0 : (parseDuration(text) ?? -1)))
+    .pipe(z.number().min(0, INTERNET_WAITS).max(3_600_000, INTERNET_WAITS)),
+};
+
 export const MONITOR: Setting<boolean> = {
   key: "monitor",
   meaning: "Whether every node runs the monitor, which sends the alerts and serves the dashboard: on or off.",
@@ -264,6 +280,7 @@ export const SETTINGS: readonly Setting[] = [
   QDEVICE_SITE,
   STORAGE_SERVER,
   START_WITHOUT_QUORUM,
+  WAIT_FOR_INTERNET,
   MONITOR,
   NODE_MONITOR,
   ALERT_AFTER,
