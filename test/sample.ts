@@ -52,7 +52,7 @@ const SECONDS: Readonly<Record<string, number>> = {
   "scenarios/guest-network": 640,
   "scenarios/changed-networks": 400,
   "scenarios/guest-network-failover": 390,
-  "scenarios/guest-network-late": 300,
+  "scenarios/guest-network-late": 320,
   "scenarios/hanging-pve": 540,
   "scenarios/heartbeat": 500,
   "scenarios/join-again": 200,

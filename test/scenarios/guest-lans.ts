@@ -44,10 +44,10 @@ export function nodesOf({ plan }: Fixture): string[] {
 }
 
 /** Lets tailmox add to headscale's policy what the guests need. */
-export async function applyPolicy(lab: Fixture, node = "pve1"): Promise<void> {
+export async function applyPolicy(lab: Fixture, node = "pve1", ...more: string[]): Promise<void> {
   const key = await createHeadscaleApiKey(lab.plan);
   await writeHostFile(lab.plan, lab.host(node), "/root/api.key", `${key}\n`, 0o600);
-  const server = ["--api-url", loginServer(lab.plan), "--credentials", "/root/api.key"];
+  const server = ["--api-url", loginServer(lab.plan), "--credentials", "/root/api.key", ...more];
   expect((await lab.tailmox(node, "tailnet", "policy", "apply", "--yes", ...server)).exitCode).toBe(0);
 }
 

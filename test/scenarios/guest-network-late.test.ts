@@ -65,12 +65,12 @@ describeLab("the guest network is enabled only after a failover", () => {
     await untilWritable(lab, ["pve2"], 2);
     const plan = (await succeeds(lab, "pve2", "failover pve1 --accept-risk alive")).replace(/\s+/g, " ");
     expect(plan).toContain(WHY);
-    expect(plan).toContain("run this after the failover: tailmox network enable");
+    expect(plan).toContain(`policy print --guest-subnet ${ADDRESS} tailmox network enable`);
     expect(await answerAt(placeOf(lab, "laptop"), ADDRESS)).toBeUndefined();
 
+    expect(await lab.sh("pve2", `tailmox tailnet policy print --guest-subnet ${ADDRESS}`)).toContain(ADDRESS);
+    await applyPolicy(lab, "pve2", "--guest-subnet", ADDRESS);
     await succeeds(lab, "pve2", "network enable");
-    expect(await lab.sh("pve2", "tailmox tailnet policy print")).toContain("192.168.1.0/24");
-    await applyPolicy(lab, "pve2");
 
     await untilReaches(placeOf(lab, "laptop"), ADDRESS, "100@pve2");
   });

@@ -30,7 +30,7 @@ import { applySteps, type Step } from "../../host/step.ts";
 import { agreed, type Progress, type Ui } from "../../host/ui.ts";
 import type { Cluster } from "../../model/cluster.ts";
 import { readClusterFacts } from "../../model/guests/cluster-facts.ts";
-import { type CardReport, cardReport, ENABLE_AFTERWARDS, NOT_ENABLED } from "../../model/guests/reach.ts";
+import { adviceWithoutNetwork, type CardReport, cardReport } from "../../model/guests/reach.ts";
 import { readPartitions } from "../../model/inspection/partitions.ts";
 import { protectionPart } from "../../model/parts/protection.ts";
 import { partSteps } from "../../model/parts/steps.ts";
@@ -222,8 +222,7 @@ async function failOverOnce(
         ];
   losses.push(...lostNotes(stopped));
   if (whyNotAgain) losses.push(`Quorum does not return by itself after a reboot, because ${whyNotAgain}.`);
-  const unmanaged = placed.flatMap(({ cards }) => cards).filter(({ kind }) => kind === "disabled");
-  if (unmanaged.length > 0) losses.push(unmanaged.some(({ why }) => why) ? ENABLE_AFTERWARDS : NOT_ENABLED);
+  losses.push(...adviceWithoutNetwork(placed.flatMap(({ cards }) => cards)));
   const moved = [
     ...byHa.map(({ guest }) => guest.id),
     ...earlier.flatMap((one) => (dueStart(one)?.fromPoint ? [] : one.guest)),

@@ -111,7 +111,17 @@ export const NOT_ENABLED =
   "Guests keep their network settings, which may not work at another site: there they are plugged into that site's LAN. " +
   "To let them keep their addresses instead: tailmox network enable";
 
-/** `network enable` needs quorum, which may come only with the failover. */
-export const ENABLE_AFTERWARDS =
-  "To make the guests with a static address reachable, run this after the failover: tailmox network enable\n" +
-  "Then add the rules for guests to the tailnet policy, which this command shows: tailmox tailnet policy print";
+/**
+ * What a failover's plan says about these cards. `network enable` needs quorum, which may come only with the failover. The
+ * policy comes first, because a new approver may not apply to a route that is already advertised.
+ */
+export function adviceWithoutNetwork(cards: readonly CardReach[]): string[] {
+  const disabled = cards.filter(({ kind }) => kind === "disabled");
+  const addresses = disabled.flatMap(({ why, address }) => (why && address) || []);
+  if (addresses.length === 0) return disabled.length > 0 ? [NOT_ENABLED] : [];
+  return [
+    "To make the guests with a static address reachable after the failover, add the rules that the first command shows to the tailnet policy, and then run the second:",
+    `  tailmox tailnet policy print --guest-subnet ${addresses.join(" ")}`,
+    "  tailmox network enable",
+  ];
+}

@@ -151,7 +151,7 @@ test("the advice of the failover's plan works while home is down, and the failba
     const original = configs();
     await loseHome(sim);
     expect(said(sim)).toContain(`!! guest 100 is not reachable at ${ADDRESS} on pve2`);
-    expect(said(sim)).toContain("run this after the failover: tailmox network enable");
+    expect(said(sim)).toContain(`policy print --guest-subnet ${ADDRESS} tailmox network enable`);
 
     await sim.run("pve2", (cluster, ui) => enableNetwork(cluster, YES, ui));
     await sim.wait(120_000);
