@@ -20,7 +20,6 @@ import { usableState } from "../../host/state-file.ts";
 import { ensureStep, type Step } from "../../host/step.ts";
 import { isActive } from "../../host/unit.ts";
 import type { Cluster } from "../../model/cluster.ts";
-import type { InspectedCluster } from "../../model/inspection/inspected.ts";
 import { type Partition, readPartitions } from "../../model/inspection/partitions.ts";
 import { whyNeverWithoutQuorum } from "../../model/no-quorum/coverage.ts";
 import { replaceState } from "../../model/records/access.ts";
@@ -36,6 +35,7 @@ import { parseCorosyncConf } from "../../pve/corosync/conf.ts";
 import { readGuestNumbers } from "../../pve/files/pve-files.ts";
 import { hasTag, isSet } from "../../pve/guests/config.ts";
 import type { GuestSetup } from "../../pve/guests/guest.ts";
+import { HA_RESOURCES, hasHaResources } from "../../pve/ha/resources.ts";
 import { onlineNames, readMembers } from "../../pve/membership.ts";
 import { syncNode } from "../../pve/publish-address.ts";
 import { majorityOf, sumVotes } from "../../pve/quorum.ts";
@@ -57,13 +57,12 @@ export function isMinority({ quorate, votes, members: [{ facts }] }: Partition):
 /** Why only the owner may force the partition's quorum again, once it has the `arriving` guests too. */
 export async function whyNotUnattended(
   { here, guests }: Cluster,
-  { members }: InspectedCluster,
   partition: Partition,
   arriving: readonly GuestSetup[] = [],
 ): Promise<string | undefined> {
   // One of several nodes may have met the failed ones while this one was off.
   if (partition.names.length > 1) return "more than one node remains";
-  if (members.some(({ usesHa }) => usesHa)) return "HA is in use";
+  if (hasHaResources(await here.text(HA_RESOURCES))) return "HA is in use";
   // Even a guest that does not start at boot is opened by a scheduled backup.
   const reasons = [...(await guests.list(here.name)), ...arriving]
     .filter((guest) => !isSet(guest, "template"))
@@ -147,7 +146,7 @@ async function resume(cluster: Cluster, decision: WorkingAlone): Promise<string 
   const missing = await probeMissingNodes(here, facts, partition);
   const why =
     missing.map((one) => whySeen(one, decision)).find(Boolean) ??
-    (await whyNotUnattended(cluster, facts, partition));
+    (await whyNotUnattended(cluster, partition));
   if (why) return why;
   if (!(await isActive(here, PROTECT_UNIT))) throw new Error(`${PROTECT_UNIT} is not running`);
   try {

@@ -152,9 +152,7 @@ async function failOverOnce(
   const unrouted: string[] = [];
   const moving = placed.map(({ guest }) => guest);
   const isForced = hasWork && isMinority(partition);
-  const whyNotAgain = isForced
-    ? await whyNotUnattended(cluster, inspection.facts, partition, moving)
-    : undefined;
+  const whyNotAgain = isForced ? await whyNotUnattended(cluster, partition, moving) : undefined;
   const others = [...config.members.keys()].filter((name) => name !== here.name);
   const lasting = isForced && whyNotAgain === undefined && { aloneWithout: others };
   const result = {
