@@ -1,4 +1,6 @@
 import { expect, test } from "bun:test";
+import { statusLines } from "../../../../src/commands/status.ts";
+import { readStatus } from "../../../../src/health/overview.ts";
 import { setPrimarySite } from "../../../../src/membership/primary-site.ts";
 import { START_UNIT } from "../../../../src/model/records/no-quorum.ts";
 import { type StartMode, WAIT_FOR_INTERNET } from "../../../../src/model/settings/keys.ts";
@@ -67,6 +69,18 @@ it("a primary whose router is slow does not start a guest that was failed over, 
 it("without internet, the guests start after five minutes", async (sim) => {
   await bootWithoutInternet(sim);
   expect(await secondsUntilRunning(sim, "100")).toBeWithin(300, 320);
+});
+
+it("status says why the guests are off, for as long as they wait", async (sim) => {
+  const status = async () =>
+    statusLines(await sim.run("pve1", (cluster) => readStatus(cluster, 1_600)))
+      .join(" ")
+      .replace(/\s+/g, " ");
+  await bootWithoutInternet(sim);
+  await sim.wait(120_000);
+  expect(await status()).toContain("guests of pve1 may stay off until 5 min after its boot");
+  await sim.wait(200_000);
+  expect(await status()).toContain("may run at both sites");
 });
 
 it("with internet, a primary waits no longer than before for a node that is off", async (sim) => {
