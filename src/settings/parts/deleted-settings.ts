@@ -62,7 +62,8 @@ function saving(path: string, text: string | undefined): PartStep {
 
 /** `doctor` may see it before the timer has set the copy aside. */
 function problemOf(node: string, isFresh: boolean): Problem {
-  const first = isFresh ? "tailmox config apply --yes; " : "";
+  const apply = "tailmox config apply --yes";
+  const first = isFresh ? `${apply}; ` : "";
   return {
     id: "settings-deleted",
     level: "danger",
@@ -71,7 +72,7 @@ function problemOf(node: string, isFresh: boolean): Problem {
     what: `the cluster's settings have been deleted, and ${node} has a copy of them`,
     why: "The defaults apply instead, with which new guests are not replicated, and there are no new restore points, backup copies or tests.",
     fix:
-      `to restore them, on ${node}: ${first}cp ${DELETED_SETTINGS} ${SETTINGS_STATE.path}. ` +
+      `to restore them, on ${node}: ${first}cp ${DELETED_SETTINGS} ${SETTINGS_STATE.path}; ${apply}. ` +
       `To do without them, on ${node}: ${first}rm ${DELETED_SETTINGS}`,
   };
 }

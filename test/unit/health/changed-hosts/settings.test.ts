@@ -42,6 +42,7 @@ test(
       // The timer has created the file again, with what it can detect.
       expect(sim.node("pve1").read(FILE)).not.toContain(RESTORE_POINTS.key);
       await runAdvice(sim, (await doctor(sim)).at(-1)?.fix ?? "");
+      expect(sim.node("pve2").read(DELETED_SETTINGS)).toBeUndefined();
       await sim.applySettings();
       expect([sim.node("pve1").read(FILE), await doctor(sim)]).toEqual([before, []]);
       expect(sim.nodes.map((node) => node.read(DELETED_SETTINGS))).toEqual([undefined, undefined]);
