@@ -76,7 +76,9 @@ export async function judgeSync(
   const hour = recent.filter(({ atMs }) => Math.floor(atMs / HOUR_MS) === Math.floor(nowMs / HOUR_MS));
   const pools = version.disks.flatMap(({ volume }) => poolFor(target.store, volume) ?? []);
   return {
-    isGuarded: isOdd && kept !== undefined && pools.some((pool) => isLarge(change, asPool(pool))),
+    // The expected change grows with each day of waiting, so the verdict that began the wait has to stand.
+    isGuarded:
+      (isOdd || isWaiting) && kept !== undefined && pools.some((pool) => isLarge(change, asPool(pool))),
     before: { ...known, kept },
     after: {
       kept,

@@ -13,7 +13,7 @@ import { createLv } from "../../../../sim/thin-pools.ts";
 import { failover } from "../../../guests/failover/on-simulator.ts";
 import { remove, replicate } from "../../../guests/replication/simulated.ts";
 import { restoring } from "../../../guests/restore/with-points.ts";
-import { DAY_MS, dataOn, isCurrent, keepUp, pointsOf, rewrite } from "./lived-in.ts";
+import { type Churn, DAY_MS, dataOn, isCurrent, keepUp, pointsOf, rewrite } from "./lived-in.ts";
 
 const it = (title: string, guests: readonly number[], story: (sim: Simulator) => Promise<void>) =>
   test(title, () => livedInPair({ storage: "thin", guests }, story), 600_000);
@@ -41,8 +41,8 @@ it(
 );
 
 /** Guest 100 is encrypted within a day. Returns its points on pve2 that have none of that, oldest first. */
-async function attack(sim: Simulator) {
-  await keepUp(sim, 4, QUIET);
+async function attack(sim: Simulator, before: Churn = QUIET) {
+  await keepUp(sim, 4, before);
   const attackMs = sim.clock.now();
   let step = 0;
   await passDays(sim, 1, async () => {
@@ -134,6 +134,13 @@ it(
     await keepUp(sim, 1, QUIET);
   },
 );
+
+it("an unusual change does not become a usual one by waiting", LARGE, async (sim) => {
+  // A week of such days would explain the whole change.
+  const cleanPoints = await attack(sim, { ...QUIET, 100: 0.04 });
+  await keepUp(sim, 7, { 101: 0.02 });
+  expect([isCurrent(sim, "100"), cleanPoints().length > 0]).toEqual([false, true]);
+});
 
 test(
   "with 40 volumes, old points leave LVM's list to new ones, and a new guest stops no other",
