@@ -28,7 +28,7 @@ import type { HeldPoint } from "../holdings.ts";
 import { inForce, readKept } from "../kept.ts";
 import { readPoolsOf } from "../list.ts";
 import type { RoomRequest, ShortPool } from "../room.ts";
-import { atMostSince, DAY_MS, type ZfsGuest } from "./unusual.ts";
+import { atMostSince, DAY_MS, isMeasuredAgain, type ZfsGuest } from "./unusual.ts";
 
 export interface Run {
   readonly job: ReplicationJob;
@@ -198,7 +198,9 @@ async function judgeRoom(runs: readonly Run[], target: Target, claim: Claimant):
 }
 
 function isUnusual({ kept, guest, state }: Run, { pools }: Target): boolean {
-  if (!kept || 1000 * (state?.last_sync ?? 0) > kept.noticedMs + DAY_MS) return false;
+  if (!kept) return false;
+  const isSent = 1000 * (state?.last_sync ?? 0) > kept.noticedMs + DAY_MS;
+  if (isSent && isMeasuredAgain(guest, kept)) return false;
   return pools.some((pool) => isLarge({ bytes: atMostSince(guest, kept.point) }, pool));
 }
 

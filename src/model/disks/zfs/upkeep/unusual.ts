@@ -65,6 +65,11 @@ function samplesInPoints(guest: ZfsGuest): number[] {
   });
 }
 
+/** Only a later point that is a day old tells whether a change has ended. That takes two days, or longer in a full pool. */
+export function isMeasuredAgain(guest: ZfsGuest, { noticedMs }: KeptPoint): boolean {
+  return (pointBefore(pointsOf(guest), clock.now())?.timeMs ?? 0) > noticedMs;
+}
+
 /** The entries that have to be written. A further change renews the point that is kept, because a later one is not clean. */
 export async function findUnusual(cluster: Cluster, guests: readonly ZfsGuest[]): Promise<KeptPoint[]> {
   if (!guests.some(({ points }) => points.length > 0)) return [];
@@ -73,7 +78,7 @@ export async function findUnusual(cluster: Cluster, guests: readonly ZfsGuest[])
   for (const guest of guests) {
     const [point, kept] = [pointBefore(pointsOf(guest), clock.now()), known.get(guest.id)];
     // The owner may have answered that change by deleting its point.
-    if (!point || (kept && point.timeMs <= kept.noticedMs)) continue;
+    if (!point || (kept && !isMeasuredAgain(guest, kept))) continue;
     const samples = daily?.guests[guest.id]?.bytes ?? samplesInPoints(guest);
     if (!isUnusual(changeOf(guest, point, atMostSince(guest, point.name)), samples)) continue;
     if (!isUnusual(await measureSince(cluster, guest, point), samples)) continue;

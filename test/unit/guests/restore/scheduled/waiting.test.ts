@@ -134,6 +134,23 @@ test(
   SLOW,
 );
 
+test.each([0, 0.5])(
+  "an attack that fills the target only on its second day does not displace the clean point (begun after %d days)",
+  (offset) =>
+    livedInPair({ storage: "zfs", guests: [70e9], poolBytes: [250e9, 105e9] }, async (sim) => {
+      await passDays(sim, 4 + offset, () => overwrite(sim, "100", 0.005));
+      const clean = pointsOn(sim, "pve2", "100");
+      for (let step = 0; step < 12; step++) {
+        overwrite(sim, "100", 0.05, { from: step / 20, within: (step + 1) / 20 });
+        // The timer has to see the change before the job's next run.
+        await passDays(sim, 0.25, undefined, { periodMinutes: 180 });
+      }
+      expect(clean).toContain(keptPoint(sim));
+      expect(pointsOn(sim, "pve2", "100")).toContain(keptPoint(sim));
+    }),
+  SLOW,
+);
+
 test(
   "where both fit, the clean point outlasts a short retention, and nobody is asked",
   () =>
