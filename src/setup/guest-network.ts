@@ -86,16 +86,19 @@ export const networkStage: Stage = {
     const pasted = await pastedSubnets(setup);
     const wasEnabled = (await readNetwork(cluster.here)) !== undefined;
     const approvedSubnets: string[] = [];
-    const postponed: string[] = [];
+    let postponedSubnets: string[] | undefined;
+    // The first host could not know the LANs of the others, and their guests must not cost everybody a second paste.
+    const isPasted = (subnet: string) => pasted.includes(subnet);
+    const postponed = (subnets: readonly string[]) =>
+      subnets.some(isPasted) ? subnets.filter((one) => !isPasted(one)) : [];
     const preparePolicy = async (subnets: readonly string[]) => {
-      // The first host could not know the LANs of the others, and their guests must not cost everybody a second paste.
-      if (subnets.some((one) => pasted.includes(one)))
-        for (const one of subnets) (pasted.includes(one) ? approvedSubnets : postponed).push(one);
+      if (postponed(subnets).length > 0) postponedSubnets = postponed(subnets);
+      if (subnets.some(isPasted)) approvedSubnets.push(...subnets.filter(isPasted));
       else if (subnets.length === 0 || (await tailnet.allow({ guests: { subnets, users: GUEST_USERS } })))
         approvedSubnets.push(...subnets);
       else if (!options.dryRun) ui.progress.note(WITHOUT_RULES);
     };
-    const { outcome } = await enableNetwork(cluster, { ...options, preparePolicy }, ui);
+    const { outcome } = await enableNetwork(cluster, { ...options, preparePolicy, postponed }, ui);
     if (outcome === "nothing to do") {
       const lans = (await readNetwork(cluster.here))?.lans ?? [];
       await preparePolicy([...new Set(lans.map(({ subnet }) => subnet))]);
@@ -105,7 +108,6 @@ export const networkStage: Stage = {
       what: "record whether the policy approves the guests' routes",
       undo: "tailmox network disable",
     };
-    const postponedSubnets = postponed.length > 0 ? postponed : undefined;
     await cluster
       .state(NETWORK_STATE)
       .update(change, (table) => table && { ...table, approvedSubnets, postponedSubnets });

@@ -20,14 +20,21 @@ export function lanTitle({ subnet, vlan }: Pick<Lan, "subnet" | "vlan">): string
   return vlan === undefined ? subnet : `${subnet} (VLAN ${vlan})`;
 }
 
-export function describeLans({ lans, cards }: NetworkTable): string[] {
+export function describeLans({ lans, cards }: NetworkTable, postponed: readonly string[]): string[] {
   const lines = lans.map((lan) => {
     const nodes = Object.keys(lan.bridges).join(", ") || "no node";
     const kept = guestsOf(cards.filter((card) => card.lan === lan.id && card.address && !card.refusal));
     const router = gatewayNodeOf(lan);
     return `  ${lanTitle(lan)} on ${nodes}, gateway ${lan.gateway}${router ? ` (${router} itself)` : ""}${kept && `: ${kept}`}`;
   });
-  return ["LANs, and the guests that will keep their address:", ...lines];
+  const withGuests = lans.filter(({ id }) => cards.some(({ lan }) => lan === id)).map(({ subnet }) => subnet);
+  const warnings = postponed
+    .filter((subnet) => withGuests.includes(subnet))
+    .map(
+      (subnet) =>
+        `!! The guests of ${subnet} are not reachable at another site until the tailnet policy has rules for them. To add those, run tailmox setup once more, and select guest-network.`,
+    );
+  return ["LANs, and the guests that will keep their address:", ...lines, ...warnings];
 }
 
 export function describeReach({ lans }: NetworkTable): string[] {

@@ -22,6 +22,8 @@ interface EnableOptions extends Consent {
   readonly lans?: readonly GivenLan[];
   /** It is called with the LANs' subnets once the owner has agreed, so that the tailnet policy can get its rules first. */
   readonly preparePolicy?: (subnets: readonly string[]) => Promise<void>;
+  /** Those of the subnets for which `preparePolicy` is not going to add rules. */
+  readonly postponed?: (subnets: readonly string[]) => readonly string[];
 }
 
 /** The `result` of `tailmox network enable --json`. */
@@ -48,8 +50,9 @@ export async function enableNetwork(cluster: Cluster, options: EnableOptions, ui
     await verify(cluster, facts, ui);
     return { outcome: "nothing to do", warnings };
   }
+  const subnets = [...new Set(table.lans.map(({ subnet }) => subnet))];
   const paragraphs = [
-    describeLans(table),
+    describeLans(table, options.postponed?.(subnets) ?? []),
     describeReach(table),
     [facts.policy.lines.join(" ")],
     ...warnings.map((warning) => [`!! ${warning}`]),
@@ -61,7 +64,7 @@ export async function enableNetwork(cluster: Cluster, options: EnableOptions, ui
     losses: paragraphs.flatMap((lines) => ["", ...lines]),
   };
   if (!(await agreed(plan, options, ui))) return { outcome: "dry run", warnings };
-  await options.preparePolicy?.([...new Set(table.lans.map(({ subnet }) => subnet))]);
+  await options.preparePolicy?.(subnets);
   const reached = nodes.map(({ host }) => host);
   const lock = { purpose: "is enabling the guest network", nodes: status.members, reached };
   await withShownLock(cluster, ui.progress, lock, async () => {

@@ -126,6 +126,6 @@ function notesOn(state: GuestState, guests: readonly GuestFigures[]): string[] {
 
 function headlineOf(safe: number, total: number): string {
   if (total === 0) return "There are no guests";
-  if (safe === total && total > 1) return `All ${total} guests are protected`;
+  if (safe === total && total > 1) return `${total === 2 ? "Both" : `All ${total}`} guests are protected`;
   return `${safe} of ${counted(total, "guest")} ${safe === 1 || total === 1 ? "is" : "are"} protected`;
 }

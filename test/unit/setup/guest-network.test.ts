@@ -100,7 +100,9 @@ test("with a new tailnet's policy, the first paste has the rules, and Enter enab
 test("the guests of a subnet that the first paste could not know are named, until setup has added it", () =>
   afterSetup({ before: (sim) => addStatic(sim, "200", "192.168.2.60", "pve2") }, async (sim, { second }) => {
     expect(second.outcome).toBe("complete");
-    expect(second.screen.replace(/\s+/g, " ")).toContain("for the guests of 192.168.2.0/24, select it");
+    expect(second.screen.replace(/\s+/g, " ")).toMatch(
+      /The guests of 192\.168\.2\.0\/24 are not reachable .* for the guests of 192\.168\.2\.0\/24, select it/,
+    );
     expect(await reachOf(sim)).toMatchObject({ 100: true, 200: false });
     expect(await selectStage(sim)).toEqual(["192.168.1.0/24", "192.168.2.0/24"]);
     expect(await reachOf(sim)).toMatchObject({ 100: true, 200: true });
