@@ -5,7 +5,7 @@ import { CERTIFICATE, proxyCertificatePath } from "../../src/pve/web-certificate
 import { describeLab } from "../lab-only.ts";
 import { certificateOf } from "../unit/health/certificate-of.ts";
 import { succeeds } from "./failovers.ts";
-import { allFindingsOn, expectRepaired, untilFindings } from "./findings.ts";
+import { adviceFor, expectRepaired, untilFindings } from "./findings.ts";
 import { type Fixture, STARTABLE, startFixture } from "./fixture.ts";
 import { WEBHOOK_SERVER } from "./webhook-server.ts";
 
@@ -19,12 +19,6 @@ describeLab("two hosts that change after their setup", () => {
   const untilNone = async (on: string) => {
     const left = await untilFindings(lab, on, (all) => !all.some((one) => KINDS.test(one)));
     expect(left.filter((one) => KINDS.test(one))).toEqual([]);
-  };
-  /** The commands of the advice for one finding, up to the end of their sentence. */
-  const adviceFor = async (on: string, id: string) => {
-    await lab.tailmox(on, "doctor");
-    const { fix } = (await allFindingsOn(lab, on)).find((one) => one.id === id) ?? {};
-    return /[Oo]n pve\d: (.*?)(?:\. |$)/.exec(fix ?? "")?.[1] ?? "false";
   };
   /** The reader asks for certificates only in every 20th round, and after its start. */
   const untilAlert = (text: string) =>
@@ -72,7 +66,7 @@ describeLab("two hosts that change after their setup", () => {
        cp ${cert} ${set}; cp ${cert} ${custom}; systemctl restart pveproxy`,
     );
     await untilAlert("certificate of pve1 has expired");
-    await lab.sh("pve1", await adviceFor("pve2", "certificate"));
+    await lab.sh("pve1", await adviceFor(lab, "pve2", "certificate"));
     await untilNone("pve2");
   });
 
@@ -84,7 +78,7 @@ describeLab("two hosts that change after their setup", () => {
     );
     await untilAlert("root file system of pve1 has only");
     // On the lab's overlay, files have another device than their directories, so -x would skip them all.
-    const search = (await adviceFor("pve2", "file-system-low")).replace(
+    const search = (await adviceFor(lab, "pve2", "file-system-low")).replace(
       "-xh",
       "-h --exclude=/proc --exclude=/sys",
     );
@@ -98,7 +92,7 @@ describeLab("two hosts that change after their setup", () => {
     await expectRepaired(lab, "pve1");
     await lab.sh("pve2", "systemctl is-enabled tailscaled");
     await lab.sh("pve2", "rm /etc/ssh/ssh_host_rsa_key*; ssh-keygen -A");
-    await lab.sh("pve2", await adviceFor("pve2", "host-key"));
+    await lab.sh("pve2", await adviceFor(lab, "pve2", "host-key"));
     await untilNone("pve2");
     expect((await lab.tailmox("pve1", "doctor")).text).not.toContain("cannot log in");
   });
@@ -116,7 +110,7 @@ describeLab("two hosts that change after their setup", () => {
     );
     await untilAlert("tailmox guest shutdown 100");
     await lab.tailmox("pve1", "doctor");
-    expect(await adviceFor("pve2", "removed")).toStartWith("tailmox guest shutdown 100; tailmox leave");
+    expect(await adviceFor(lab, "pve2", "removed")).toStartWith("tailmox guest shutdown 100; tailmox leave");
     // It has no operating system that could shut down.
     await succeeds(lab, "pve1", "guest stop 100");
     await succeeds(lab, "pve1", "leave --accept-risk no-contact");

@@ -22,6 +22,13 @@ export async function allFindingsOn(fixture: Fixture, host: string) {
   return json.parse(JSON.parse(stdout)).result.findings;
 }
 
+/** The commands of the advice for one finding, up to the end of their sentence. */
+export async function adviceFor(fixture: Fixture, host: string, id: string): Promise<string> {
+  await fixture.tailmox(host, "doctor");
+  const { fix } = (await allFindingsOn(fixture, host)).find((one) => one.id === id) ?? {};
+  return /[Oo]n pve\d: (.*?)(?:\. |$)/.exec(fix ?? "")?.[1] ?? "false";
+}
+
 /** Waits for what doctor says on a host; gives what it said last. */
 export async function untilFindings(
   fixture: Fixture,

@@ -1,5 +1,6 @@
 import { afterAll, beforeAll, expect, test } from "bun:test";
 import { cutRole, heal } from "../../lab/fabric/relay-control.ts";
+import { changeSubnet } from "../../lab/lan/start.ts";
 import lans from "../../lab/scenarios/lans.ts";
 import { describeLab } from "../lab-only.ts";
 import { newJob, runningOn, SMALL_DISK, succeeds, untilSaved } from "./failovers.ts";
@@ -18,6 +19,9 @@ import {
   macOf,
   networkFindings,
   placeOf,
+  readdress,
+  runAt,
+  siteOf,
   startGuest,
   startLanCluster,
   untilReaches,
@@ -85,6 +89,18 @@ describeLab("a guest keeps its address when it fails over", () => {
     await eventually(() => networkFindings(lab, "pve1"), []);
   });
 
+  test("the guest stays reachable without Tailscale's SNAT, and with its stateful filtering", async () => {
+    // The later tests keep these preferences.
+    for (const node of NODES)
+      await lab.sh(node, "tailscale set --snat-subnet-routes=false --stateful-filtering");
+    const rules = await lab.sh("pve2", "iptables-save");
+    expect(rules).toMatch(/ts-forward .*! --ctstate RELATED,ESTABLISHED -j DROP/);
+    expect(rules).not.toMatch(/ts-postrouting .*MASQUERADE/);
+
+    await expectOffsite();
+    await untilReaches(placeOf(lab, "printer"), ADDRESS, "100@pve2");
+  });
+
   test("after a power cut of the offsite node, the guest starts and is reachable", async () => {
     await lab.sh("pve2", "sync");
     await cutPower(lab, ["pve2"]);
@@ -127,11 +143,42 @@ describeLab("a guest keeps its address when it fails over", () => {
     await expectAtHome();
   });
 
-  async function failOver(failed: string, on: string): Promise<void> {
+  test("after home has got a new subnet, a failover confirms the guest's new address", async () => {
+    const [prefix, address] = ["192.168.7", "192.168.7.50"];
+    await changeSubnet(lab.plan, siteOf(lab, "pve1"), prefix);
+    await readdress(lab, "pve1", prefix, 20);
+    await lab.sh("pve1", `echo nameserver ${prefix}.1 > /etc/resolv.conf; qm stop 100; qm start 100`);
+    // Asking it over the LAN would make it reveal its address.
+    const inside = await guestOn(lab, "pve1", 100);
+    await eventually(
+      async () => (await runAt(inside, ["ip", "-4", "address"])).stdout.includes(address),
+      true,
+    );
+    await untilWritable(lab, NODES);
+    const listed = () => lab.sh("pve1", "systemctl start tailmox-config").then(() => listedOn(lab, "pve2"));
+    await eventually(listed, [`100 ${address} pve1: home LAN`], 180_000);
+    // The policy approves routes only in the old subnet.
+    await lab.tailmox("pve1", "doctor");
+    expect(await networkFindings(lab, "pve1")).toEqual(["network-new-subnet"]);
+    await applyPolicy(lab);
+    await succeeds(lab, "pve1", "network enable");
+    await eventually(() => networkFindings(lab, "pve1"), []);
+    await cutRole(lab.plan, "pve1");
+
+    const text = await failOver("pve1", "pve2");
+
+    expect(text).toContain(address);
+    expect(text).not.toContain(ADDRESS);
+    await untilReaches(placeOf(lab, "laptop"), address, "100@pve2");
+    expect(await laptopRoutes(lab)).toEqual([address]);
+    await expectInternet(lab, await guestOn(lab, "pve2", 100), `${prefix}.1`, "pve2");
+  });
+
+  async function failOver(failed: string, on: string): Promise<string> {
     await until(lab, on, `grep -q '${failed}.*online.: 0' /etc/pve/.members`);
     await untilWritable(lab, [on], 2);
     // The tailnet reports a node as online for minutes after it has failed.
-    await succeeds(lab, on, `failover ${failed} --accept-risk alive`);
+    return succeeds(lab, on, `failover ${failed} --accept-risk alive`);
   }
 
   async function expectOffsite(): Promise<void> {
