@@ -124,7 +124,7 @@ async function readStored(file: string): Promise<z.infer<typeof Stored>> {
 }
 
 /** The only lab test that reads the manual. */
-const FOLLOWS_THE_MANUAL = "test/scenarios/manual.test.ts";
+const FOLLOWS_THE_MANUAL = "test/real/guide.test.ts";
 
 /**
  * Reads every file that git does not ignore, committed or not, and returns the digest for a part. A lab test depends on

@@ -22,6 +22,22 @@ export interface Block {
   readonly status: number;
   /** The page shows the output only from the last line that begins with this. */
   readonly from: string | undefined;
+  /** The page also shows each question before that line, with its answer and the title of its plan. */
+  readonly withQuestions: boolean;
+  /** The lab's name for the host, where two hosts have the same prompt. */
+  readonly on: string | undefined;
+}
+
+type Directions = Pick<Block, "status" | "from" | "withQuestions" | "on">;
+
+const NO_DIRECTIONS: Directions = { status: 0, from: undefined, withQuestions: false, on: undefined };
+
+/** What a comment says about the next block, or nothing if it names an action. */
+function directionsIn(comment: string): Partial<Directions> | undefined {
+  const [, word, rest = ""] = /^(\w+) (.+)$/.exec(comment) ?? [];
+  if (word === "exit") return { status: Number(rest) };
+  if (word === "from" || word === "on") return { [word]: rest };
+  return comment === "with questions" ? { withQuestions: true } : undefined;
 }
 
 /** Something that happens to the lab between two blocks. */
@@ -42,13 +58,12 @@ const PROMPT = /^root@([\w-]+):~# (\S.*)$/;
 export function parsePage(text: string): (Block | Action)[] {
   const lines = text.split("\n");
   const steps: (Block | Action)[] = [];
-  let status = 0;
-  let from: string | undefined;
+  let directions = NO_DIRECTIONS;
   for (let index = 0; index < lines.length; index += 1) {
     const line = index + 1;
     const [, name] = /^ *<!-- lab: (.+) -->$/.exec(lines[index] ?? "") ?? [];
-    if (name !== undefined && /^exit \d+$/.test(name)) status = Number(name.slice("exit ".length));
-    else if (name?.startsWith("from ")) from = name.slice("from ".length);
+    const more = directionsIn(name ?? "");
+    if (more) directions = { ...directions, ...more };
     else if (name !== undefined) steps.push({ kind: "action", line, name });
 
     const [, indent = "", fence, language] = /^( *)(`{3,})(\w*)$/.exec(lines[index] ?? "") ?? [];
@@ -63,10 +78,9 @@ export function parsePage(text: string): (Block | Action)[] {
       endLine: index + 1,
       indent,
       commands: commandsOf(body, line),
-      status,
-      from,
+      ...directions,
     });
-    [status, from] = [0, undefined];
+    directions = NO_DIRECTIONS;
   }
   return steps;
 }
@@ -83,11 +97,20 @@ function commandsOf(body: readonly string[], line: number): Command[] {
 }
 
 /** Throws if the output lacks the line with which the excerpt begins. */
-export function excerpt(output: readonly string[], from: string | undefined): readonly string[] {
+export function excerpt(
+  output: readonly string[],
+  { from, withQuestions }: Pick<Block, "from" | "withQuestions">,
+): readonly string[] {
   if (from === undefined) return output;
   const start = output.findLastIndex((line) => line.startsWith(from));
   if (start === -1) throw new Error(`no line of the output begins with "${from}"`);
-  return ["[...]", ...output.slice(start)];
+  const questions = withQuestions ? output.slice(0, start).filter(isOfQuestion) : [];
+  return ["[...]", ...questions, ...(questions.length > 0 ? ["[...]"] : []), ...output.slice(start)];
+}
+
+/** An answered question begins with a diamond, and its further lines with a bar. */
+function isOfQuestion(line: string): boolean {
+  return /^(?:◇|│ +\S|Plan\b|Paste )/.test(line);
 }
 
 /** Returns the page with the contents of these blocks replaced. They must come from `parsePage(text)`, in its order. */

@@ -5,14 +5,13 @@ import { entering } from "../../lab/machines/exec.ts";
 import { projectDir } from "../../lab/paths.ts";
 import { withoutSecrets } from "../../lab/record/secrets.ts";
 import { loginServer } from "../../lab/tailnet/login-server.ts";
-import { readPolicy } from "../../lab/tailnet/policy.ts";
-import type { Fixture } from "../scenarios/fixture.ts";
+import type { DefaultHosts } from "../real/default-hosts.ts";
+import { answerWithEnter } from "../real/setup-with-enter.ts";
 import { type Block, type Command, excerpt, manualPages, parsePage, rewritePage } from "./blocks.ts";
-import { ACTIONS } from "./story.ts";
-import { openingLinks, saveShownPolicy } from "./tailnet.ts";
+import { ACTIONS, HOST_OF_PROMPT } from "./story.ts";
 import { runOnTerminal } from "./terminal.ts";
 
-const FIRST = ["docs/howto/setup-stages.md"];
+const FIRST = ["docs/guide/quick-start.md"];
 const LAST = ["docs/guide/failover.md", "docs/guide/restore.md"];
 
 /** The blocks of all pages in between change nothing, and see the healthy cluster that setup leaves. */
@@ -26,7 +25,7 @@ export function changesLab(page: string): boolean {
 }
 
 /** Returns the page with the real output in its blocks. Throws at the first command with an unexpected exit status. */
-export async function followPage(lab: Fixture, page: string): Promise<string> {
+export async function followPage(hosts: DefaultHosts, page: string): Promise<string> {
   const text = await readFile(join(projectDir, page), "utf8");
   const blocks: Block[] = [];
   for (const step of parsePage(text)) {
@@ -35,60 +34,43 @@ export async function followPage(lab: Fixture, page: string): Promise<string> {
       const action = ACTIONS[step.name];
       if (!action) throw new Error(`${where}: the lab has no action "${step.name}"`);
       console.log(`\n== ${where}: ${step.name}`);
-      await action(lab);
+      await action(hosts);
       continue;
     }
     const commands: Command[] = [];
     for (const command of step.commands) {
       console.log(`\n== ${where}: root@${command.host}:~# ${command.typed}`);
-      const { status, output } = await runCommand(lab, command);
+      const { status, output } = await runCommand(hosts, step.on, command);
       console.log(output.join("\n"));
       if (status !== step.status)
         throw new Error(`${where}: "${command.typed}" exited with ${status}, not with ${step.status}`);
-      commands.push({ ...command, output: excerpt(output, step.from) });
+      commands.push({ ...command, output: excerpt(output, step) });
     }
     blocks.push({ ...step, commands });
   }
   return rewritePage(text, blocks);
 }
 
-async function runCommand(lab: Fixture, { host, typed }: Command) {
+async function runCommand(hosts: DefaultHosts, on: string | undefined, { host, typed }: Command) {
+  const { lab, webhook } = hosts;
+  const name = on ?? HOST_OF_PROMPT[host] ?? host;
   // The only departure from the page: Tailscale's own coordination server cannot be reached from the lab.
   const own = ` --login-server ${loginServer(lab.plan)}`;
   const isSetup = typed.startsWith("tailmox setup");
-  const enter = await entering(lab.plan, lab.host(host));
-  const session = runOnTerminal(enter, isSetup ? typed + own : typed, (...asked) => answer(lab, ...asked));
-  const { status, screen } = await (isSetup ? openingLinks(lab, session) : session);
+  const { status, screen } = await runOnTerminal(
+    await entering(lab.plan, lab.host(name)),
+    isSetup ? typed + own : typed,
+    (...asked) => (isSetup ? answerWithEnter(hosts, name, ...asked) : agree(asked[0])),
+  );
   const passwords = lab.plan.hosts.map(({ password }) => password);
   const text = withoutSecrets(screen.join("\n"));
-  if ([...passwords, WEBHOOK_PATH, projectDir].some((secret) => text.includes(secret)))
+  if ([...passwords, new URL(webhook).pathname, projectDir].some((secret) => text.includes(secret)))
     throw new Error(`the output of "${typed}" contains a secret or a path of this machine`);
   return { status, output: screen.length === 0 ? [] : text.replaceAll(own, "").split("\n") };
 }
 
-const [CTRL_C, CTRL_D, ENTER, DOWN] = ["\x03", "\x04", "\r", "\x1b[B"];
-const WEBHOOK_PATH = "/secret-topic";
-
-/** The keys that select every stage of setup's list. */
-function selectAll(question: string): string {
-  const boxes = question.match(/[◻◼]/g) ?? [];
-  return boxes.map((box) => (box === "◻" ? " " : "")).join(DOWN) + ENTER;
-}
-
-/** Agrees to everything. A question that it does not know is cancelled, which makes the command fail. */
-async function answer(lab: Fixture, question: string, screen: readonly string[]): Promise<string> {
-  const { plan } = lab;
-  const witness = lab.host("witness").wan?.address;
-  if (question.startsWith("Paste the policy")) return `${await readPolicy(plan)}${CTRL_D}`;
-  if (question.includes("Have you saved it?")) await saveShownPolicy(lab, screen);
-  if (question.includes("Which stages")) return selectAll(question);
-  if (/● Yes \/|● Show me what to paste/.test(question)) return ENTER;
-  if (/Yes \/ . No/.test(question)) return "y";
-  if (/type "?yes|yes\/no/i.test(question)) return `yes${ENTER}`;
-  if (question.includes("SSH destination")) return `root@${witness}${ENTER}`;
-  if (question.includes("Heartbeat URL")) return ENTER;
-  if (question.includes("Webhook URL")) return `http://${witness}:9000${WEBHOOK_PATH}${ENTER}`;
-  const host = plan.hosts.find(({ name }) => question.includes(name));
-  if (host && question.includes("Name of the site")) return `${host.site}${ENTER}`;
-  return host && /password/i.test(question) ? `${host.password}${ENTER}` : CTRL_C;
+/** A question that it does not know is cancelled with Ctrl-C, which makes the command fail. */
+function agree(question: string): string {
+  if (/type "?yes/i.test(question)) return "yes\r";
+  return /Yes \/ . No/.test(question) ? "y" : "\x03";
 }

@@ -8,29 +8,37 @@ import { type DefaultHosts, HOSTS, tagHost } from "./default-hosts.ts";
 
 const [CTRL_C, CTRL_D, ENTER] = ["\x03", "\x04", "\r"];
 
-/** Runs install.sh and `tailmox setup` on both hosts. Returns the second host's screen, and all questions. */
-export async function setUpWithEnter({ lab, install, webhook }: DefaultHosts) {
-  const asked: string[] = [];
+/** Takes every default. Any other question is cancelled, which makes the command fail. */
+export async function answerWithEnter(
+  { lab, webhook }: DefaultHosts,
+  host: string,
+  question: string,
+  screen: readonly string[],
+): Promise<string> {
+  if (question.startsWith("Paste the policy")) return `${await readPolicy(lab.plan)}${CTRL_D}`;
+  if (question.includes("Have you saved it?")) await saveShownPolicy(lab, screen);
+  if (
+    screen.findLast((line) => line.startsWith("Plan for"))?.endsWith(": Tailscale") &&
+    question.includes("Continue?")
+  )
+    await tagHost(lab, host);
+  if (/● Yes \/|● Show me what to paste|Which stages|Which of these changes|Heartbeat URL/.test(question))
+    return ENTER;
+  if (question.includes("Webhook URL")) return webhook + ENTER;
+  return question.includes("Root password") ? lab.host("first").password + ENTER : CTRL_C;
+}
 
-  /** It takes every default. Any other question is cancelled, which makes the command fail. */
-  async function answer(host: string, question: string, screen: readonly string[]): Promise<string> {
-    asked.push(question);
-    if (question.startsWith("Paste the policy")) return `${await readPolicy(lab.plan)}${CTRL_D}`;
-    if (question.includes("Have you saved it?")) await saveShownPolicy(lab, screen);
-    if (
-      screen.findLast((line) => line.startsWith("Plan for"))?.endsWith(": Tailscale") &&
-      question.includes("Continue?")
-    )
-      await tagHost(lab, host);
-    if (/● Yes \/|● Show me what to paste|Which stages|Which of these changes|Heartbeat URL/.test(question))
-      return ENTER;
-    if (question.includes("Webhook URL")) return webhook + ENTER;
-    return question.includes("Root password") ? lab.host("first").password + ENTER : CTRL_C;
-  }
+/** Runs install.sh and `tailmox setup` on both hosts. Returns the second host's screen, and all questions. */
+export async function setUpWithEnter(hosts: DefaultHosts) {
+  const { lab, install } = hosts;
+  const asked: string[] = [];
 
   async function type(host: string, command: string): Promise<string> {
     const enter = await entering(lab.plan, lab.host(host));
-    const { status, screen } = await runOnTerminal(enter, command, (...shown) => answer(host, ...shown));
+    const { status, screen } = await runOnTerminal(enter, command, (question, shown) => {
+      asked.push(question);
+      return answerWithEnter(hosts, host, question, shown);
+    });
     console.log(screen.join("\n"));
     expect(status).toBe(0);
     return screen.join("\n");

@@ -13,7 +13,7 @@ import { type Fixture, fixtureOf, STARTABLE } from "./fixture.ts";
 import { until } from "./lan-site.ts";
 import { WEBHOOK_SERVER } from "./webhook-server.ts";
 
-/** scenarios/manual follows the same command on a terminal, with ZFS and without credentials. */
+/** scenarios/setup-on-terminal follows the same command on a terminal, with ZFS and without credentials. */
 describeLab("tailmox setup without a terminal, with Headscale's API and without ZFS", () => {
   let lab: Fixture;
   const setup = (host: string, ...more: string[]) =>

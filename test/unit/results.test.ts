@@ -8,7 +8,7 @@ import { openResults, type Part } from "../results.ts";
 const scenario = (name: string): Part => ({ name, files: [`test/scenarios/${name}.test.ts`], inLab: true });
 const UP = scenario("up");
 const LEAVE = scenario("leave");
-const MANUAL = scenario("manual");
+const MANUAL: Part = { name: "manual", files: ["test/real/guide.test.ts"], inLab: true };
 const UNIT: Part = { name: "unit", files: ["test/unit/a.test.ts"], inLab: false };
 const PARTS = [UNIT, UP, LEAVE, MANUAL];
 

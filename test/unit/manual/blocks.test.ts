@@ -71,6 +71,8 @@ test.each([
 test("an excerpt begins at the last line that fits, and only the next block is cut", () => {
   const [first, second] = blocksOf(PAGE.replace("exit 4", "from The end"));
   expect([first?.from, second?.from]).toEqual(["The end", undefined]);
-  expect(excerpt(["The end?", "no", "The end.", "yes"], first?.from)).toEqual(["[...]", "The end.", "yes"]);
-  expect(() => excerpt(["no"], first?.from)).toThrow("The end");
+  expect(excerpt(["The end?", "no", "The end.", "yes"], { from: first?.from, withQuestions: false })).toEqual(
+    ["[...]", "The end.", "yes"],
+  );
+  expect(() => excerpt(["no"], { from: first?.from, withQuestions: false })).toThrow("The end");
 });
