@@ -1,22 +1,30 @@
 /** The lab in which the guide is followed, and what its pages can ask of that lab with `<!-- lab: NAME -->`. */
 import { expect } from "bun:test";
+import { setLink } from "../../lab/fabric/relay-control.ts";
 import { bootHost } from "../../lab/machines/boot.ts";
+import { entering } from "../../lab/machines/exec.ts";
+import { writeHostFile } from "../../lab/machines/files.ts";
 import { crashHost, shutdownHost } from "../../lab/machines/power.ts";
+import { createAuthKey } from "../../lab/tailnet/auth-key.ts";
+import { loginServer } from "../../lab/tailnet/login-server.ts";
 import { type DefaultHosts, HOSTS, prepareDefaultHosts } from "../real/default-hosts.ts";
 import { scriptFile } from "../real/linux-guests.ts";
+import { answerWithEnter } from "../real/setup-with-enter.ts";
 import { busyBoxIn } from "../real/writing-guests.ts";
 import { untilSaved } from "../scenarios/failovers.ts";
 import type { Fixture } from "../scenarios/fixture.ts";
 import { until, untilWritable } from "../scenarios/lan-site.ts";
+import { runOnTerminal } from "./terminal.ts";
 
 /** The lab's name for the host that shows this name in its prompt, once the join has renamed the second. */
 export const HOST_OF_PROMPT: Readonly<Record<string, string>> = { pve: "first", pve2: "second" };
 
 /** Starts the container 100, with a static address on the LAN of its site. */
 function container(name: string, lan: string): string {
-  const boot = `ip link set eth0 up; ip address add ${lan}.50/24 dev eth0; ip route add default via ${lan}.1`;
+  const boot = `ip link set eth0 up; ip address add ${lan}.50/24 dev eth0; ip route add default via ${lan}.1
+httpd -h /srv`;
   return `${busyBoxIn("/tmp/template")}
-mkdir srv; ln -sf /bin/busybox sbin/init
+mkdir srv; echo ${name} >srv/index.html; ln -sf /bin/busybox sbin/init
 echo ::sysinit:/etc/boot >etc/inittab
 ${scriptFile("etc/boot", boot)}
 tar czf /tmp/template.tar.gz .
@@ -27,14 +35,31 @@ pct start 100
 lxc-attach 100 -- /bin/sh -c '/bin/head -c 20000000 /dev/urandom >/srv/photos.tar; /bin/sync'`;
 }
 
-/** Boots two default installations on the real programs. Each has the hostname pve and a guest 100. */
-export function bootStory(name: string, roots: readonly string[] = []): Promise<DefaultHosts> {
+/** Boots two default installations on the real programs. Each has the hostname pve, a guest 100 and an uplink of 20 Mbit/s. */
+export async function bootStory(name: string, roots: readonly string[] = []): Promise<DefaultHosts> {
   const guests = { first: container("files", "192.168.1"), second: container("music", "192.168.2") };
-  return prepareDefaultHosts(name, roots, guests);
+  const hosts = await prepareDefaultHosts(name, roots, guests);
+  const { plan, host, sh } = hosts.lab;
+  await setLink(plan, "first", "second", { rateMbit: 20, queueBytes: 200_000 });
+  // The host that receives the webhooks also stands for the owner's laptop.
+  await writeHostFile(plan, host("hooks"), "/root/user.key", await createAuthKey(plan, { tags: [] }), 0o600);
+  const login = `--login-server ${loginServer(plan)} --auth-key file:/root/user.key`;
+  await sh("hooks", `tailscale up ${login} --hostname laptop --accept-routes`);
+  return hosts;
 }
+
+/** The laptop reaches guest 100 under its address from home. */
+const untilReachable = (lab: Fixture) =>
+  until(lab, "hooks", "curl -fsS --max-time 5 http://192.168.1.50/index.html");
 
 const inGuest = (lab: Fixture, host: string, script: string) =>
   lab.sh(host, `lxc-attach 100 -- /bin/sh -c 'PATH=/bin; ${script}'`);
+
+/** The keys that leave one stage selected in setup's list. */
+function selectOnly(stage: string, question: string): string {
+  const rows = question.split("\n").filter((row) => /[◻◼]/.test(row));
+  return `${rows.map((row) => (row.includes(stage) === row.includes("◼") ? "" : " ")).join("\x1b[B")}\r`;
+}
 
 export const ACTIONS: Readonly<Record<string, (hosts: DefaultHosts) => Promise<unknown>>> = {
   async "install tailmox on both hosts"({ lab, install }) {
@@ -44,6 +69,18 @@ export const ACTIONS: Readonly<Record<string, (hosts: DefaultHosts) => Promise<u
   "the test message has arrived": ({ lab }) =>
     lab.sh("hooks", "grep 'Test of the tailmox monitor' /root/told"),
 
+  async "setup runs again, for the guests of pve2"(hosts) {
+    const { plan, host } = hosts.lab;
+    const answer = (question: string, screen: readonly string[]) =>
+      question.includes("Which stages")
+        ? selectOnly("guest-network", question)
+        : answerWithEnter(hosts, "second", question, screen);
+    const typed = `tailmox setup --login-server ${loginServer(plan)}`;
+    const { screen } = await runOnTerminal(await entering(plan, host("second")), typed, answer);
+    console.log(screen.join("\n"));
+    expect(screen.join("\n")).toMatch(/guest-network +done +enabled for 2 LANs/);
+  },
+
   async "guest 100 writes a file, and pve loses power"({ lab }) {
     await inGuest(lab, "first", "echo 1001 >/srv/orders.csv; sync");
     await crashHost(lab.plan, lab.host("first"));
@@ -51,11 +88,13 @@ export const ACTIONS: Readonly<Record<string, (hosts: DefaultHosts) => Promise<u
   },
 
   async "guest 100 writes a file, and runs again after pve2 has rebooted"({ lab }) {
+    await untilReachable(lab);
     await inGuest(lab, "second", "echo 1002 >/srv/outage.txt; sync");
     await shutdownHost(lab.plan, lab.host("second"), 600_000);
     await bootHost(lab.plan, lab.host("second"));
     for (const guest of [100, 101]) await until(lab, "second", `pct status ${guest} | grep -q running`);
     await untilWritable(lab, ["second"], 1);
+    await untilReachable(lab);
   },
 
   async "pve boots, does not start guest 100, and saves its changes"({ lab }) {
@@ -81,6 +120,6 @@ export const ACTIONS: Readonly<Record<string, (hosts: DefaultHosts) => Promise<u
     await inGuest(lab, "first", "test -s /srv/photos.tar");
     await until(lab, "first", "pct stop 100");
     await until(lab, "first", "pct destroy 100 --purge");
-    await until(lab, "first", "tailmox restore | grep -q DELETED");
+    await until(lab, "first", "tailmox restore 100 --list | grep -q 'deleted guest'");
   },
 };

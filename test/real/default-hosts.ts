@@ -79,7 +79,7 @@ export async function prepareDefaultHosts(
     hosts: [
       { ...common, name: "first", site: "home" },
       { ...common, ...disks, name: "second", site: "parents" },
-      { name: "hooks", site: "rented", release: "pve9", plain: true },
+      { name: "hooks", site: "rented", release: "pve9", plain: true, tailscale: true },
     ],
   };
   const scenario = onRoots(parseScenario(written, name), roots);

@@ -185,7 +185,7 @@ function newestDeleted({ points, guests }: Versions, guest: string): Version {
   throw new UserError("E_NO_POINT", `no deleted guest with the VMID ${guest} has been kept`, {
     likely: guests.has(guest)
       ? "the restore point is missing from the command"
-      : "it had no replica, or the node with its replica has been offline since",
+      : "it was deleted less than a minute ago, it had no replica, or the node with its replica has been offline since",
     fix: `to see its other points, such as backups: tailmox restore ${guest} --list`,
   });
 }

@@ -76,3 +76,21 @@ test("an excerpt begins at the last line that fits, and only the next block is c
   );
   expect(() => excerpt(["no"], { from: first?.from, withQuestions: false })).toThrow("The end");
 });
+
+test("an excerpt can keep the questions before it, and a block can name its host", () => {
+  const comments = ["on second", "with questions", "from Done"]
+    .map((one) => `<!-- lab: ${one} -->\n`)
+    .join("");
+  const [block] = blocksOf(`${comments}\`\`\`console\nroot@pve:~# tailmox setup\n\`\`\``);
+  const output = ["Plan for pve", "  1. a step", "│", "◇  Continue?", "│  Yes", "  1 of 1  ok", "Done."];
+
+  expect(block?.on).toBe("second");
+  expect(block && excerpt(output, block)).toEqual([
+    "[...]",
+    "Plan for pve",
+    "◇  Continue?",
+    "│  Yes",
+    "[...]",
+    "Done.",
+  ]);
+});
