@@ -7,9 +7,9 @@ import { obstacleOf, reasonOf, UserError } from "../errors.ts";
 import { formatGuests } from "../format.ts";
 import type { Host } from "../host/host.ts";
 import { applySteps, type Step } from "../host/step.ts";
-import { isThinStorage } from "../pve/files/thin-storages.ts";
+import { kernelObstacles } from "../model/disks/thin/kernel.ts";
 import { isMeantToRun } from "../pve/guests/guest.ts";
-import { isSafeForThin, thinObstacles } from "../storage/thin/support.ts";
+import { isSafeForThin } from "../storage/thin/support.ts";
 import { kernelOfNextBoot, readKernels, rebootStep, updateSteps } from "../upgrade/index.ts";
 import { forSetup } from "./advice.ts";
 import type { Setup } from "./stage.ts";
@@ -23,8 +23,8 @@ type Context = Pick<Setup, "cluster" | "guide" | "ui" | "say"> & { readonly isDr
 export async function offerKernel(context: Context): Promise<KernelOutcome | undefined> {
   const { cluster, guide, ui } = context;
   const host = cluster.here;
-  const [obstacle] = await thinObstacles(host);
-  if (!obstacle || !(await cluster.config()).storages.some(isThinStorage)) return undefined;
+  const [obstacle] = await kernelObstacles(cluster);
+  if (!obstacle) return undefined;
   context.say("== Kernel");
   ui.progress.note(`!! Guests on LVM-thin cannot be replicated yet, because ${obstacle.what}.`);
   const goOn = (...lines: string[]) => {

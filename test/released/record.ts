@@ -17,6 +17,7 @@ const WRITERS = [
   "setup/guest-network",
   "settings/config",
   "guests/backup-copies/jobs",
+  "guests/failover/alone",
   "guests/failover/routers",
   "guests/failover/split-guards",
   "guests/restore/saved-space",

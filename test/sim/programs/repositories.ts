@@ -49,7 +49,8 @@ export const overrides: Record<string, Program> = {
     return enabledComponents(node).some((name) => name.startsWith("pve")) ? undefined : "";
   },
   pvesh({ node, args: [method, path, ...rest] }) {
-    if (!["subscription", "apt/repositories"].some((end) => path === `/nodes/${node.name}/${end}`)) return undefined;
+    if (!["subscription", "apt/repositories"].some((end) => path === `/nodes/${node.name}/${end}`))
+      return undefined;
     const { subscription, all } = sourcesOf(node);
     if (path?.endsWith("subscription")) return JSON.stringify({ status: subscription });
     const files = Map.groupBy(all, (one) => one.path);

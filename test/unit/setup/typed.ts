@@ -97,7 +97,9 @@ function logInAsUser(sim: Simulator, node: SimNode): () => void {
     KeyExpiry: "2099-01-01T00:00:00Z",
   };
   const stdout = JSON.stringify({ Version: "1.102.3", TUN: true, BackendState: "Running", Self });
-  sim.interceptors.push((line) => (!tagged.has(node) && line.includes("tailscale status") ? { stdout } : undefined));
+  sim.interceptors.push((line) =>
+    !tagged.has(node) && line.includes("tailscale status") ? { stdout } : undefined,
+  );
   return () => {
     tagged.add(node);
   };
