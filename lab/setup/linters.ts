@@ -30,7 +30,7 @@ export async function ensureRsync(): Promise<Argv> {
   if (Bun.which("rsync")) return ["env"];
   const root = await unpack("rsync");
   const libraries = [
-    ...new Glob("{usr/,}lib/*-linux-gnu").scanSync({ cwd: root, onlyFiles: false, absolute: true }),
+    ...new Glob("**/lib/*-linux-gnu").scanSync({ cwd: root, onlyFiles: false, absolute: true }),
   ];
   return ["env", `PATH=${root}/usr/bin:${process.env.PATH}`, `LD_LIBRARY_PATH=${libraries.join(":")}`];
 }

@@ -27,7 +27,8 @@ prepare)
   done
   ;;
 receive)
-  read -r server
+  # A sender that could not start reports that itself.
+  read -r server || exit 0
   printf '\nstart-of-rsync\n'
   set -f
   # shellcheck disable=SC2086 # The words are rsync's own options.

@@ -73,11 +73,14 @@ function giveMonday(): void {
   writeFileSync(join(there(), MONDAY), monday);
 }
 
-async function copy(pace: ArchiveCopy["pace"] = (stream, onBytes) => paced(stream, undefined, onBytes)) {
+async function copy(
+  pace: ArchiveCopy["pace"] = (stream, onBytes) => paced(stream, undefined, onBytes),
+  source = from,
+) {
   const [[archive], [basis]] = await Promise.all([listArchives(from, home()), listArchives(to, there())]);
   if (!archive) throw new Error("there is no archive");
   return copyArchive({
-    from,
+    from: source,
     to,
     archive,
     basis,
@@ -100,6 +103,14 @@ const cutAfter = (bytes: number): ArchiveCopy["pace"] =>
   };
 
 const has = (name: string, content: Buffer) => readFileSync(join(there(), name)).equals(content);
+
+test("a sender that cannot start is named with its reason, and not the receiver", async () => {
+  const broken = hostCalled("pve1", ["sh", "-c", 'echo "rsync: not found" >&2; exit 127']);
+  await expect(copy(undefined, broken)).rejects.toMatchObject({
+    message: "the copy of a backup failed on pve1",
+    likely: "rsync: not found",
+  });
+});
 
 test("a first copy sends everything, and leaves nothing but the archive", async () => {
   expect(await copy()).toBeWithin(20 * MB, 20.1 * MB);
