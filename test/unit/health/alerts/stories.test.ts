@@ -136,7 +136,7 @@ story(
     };
     expect(await week()).toEqual(["pve1"]);
     expect(monitors.sent).toMatchObject([
-      { level: "good", title: "tailmox: weekly report: all 2 guests are protected" },
+      { level: "good", title: "tailmox: weekly report: both guests are protected" },
     ]);
     await sim.crash("pve1");
     expect(await week()).toEqual(["pve2"]);
