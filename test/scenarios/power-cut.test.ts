@@ -32,8 +32,9 @@ describeLab("a power cut at the primary site needs one command", () => {
     await succeeds(lab, "pve1", "config set primary-site pve1");
     await succeeds(lab, "pve1", `replicate 100 pve2 --rate 50mbit --schedule ${lateSchedule()}`);
     await succeeds(lab, "pve1", "config apply");
-    await until(lab, "pve2", `zfs list -H -t snapshot -r ${DATA} | grep -q __replicate_100`);
-    await until(lab, "pve1", "pvesr status | grep -q '^100-0 .* OK'");
+    // The initial sync's snapshot has the time 0, and a failover needs one of a regular run.
+    await until(lab, "pve1", "pvesr run --id 100-0");
+    await until(lab, "pve2", `zfs list -H -t snapshot -r ${DATA} | grep -q '__replicate_100-0_[1-9]'`);
   });
   afterAll(() => lab.close());
 
