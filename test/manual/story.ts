@@ -1,7 +1,7 @@
 /** The lab in which the guide is followed, and what its pages can ask of that lab with `<!-- lab: NAME -->`. */
 import { expect } from "bun:test";
-import { setLink } from "../../lab/fabric/relay-control.ts";
-import { bootHost } from "../../lab/machines/boot.ts";
+import { cutRole, heal, setLink } from "../../lab/fabric/relay-control.ts";
+import { bootHost, switchOn } from "../../lab/machines/boot.ts";
 import { entering } from "../../lab/machines/exec.ts";
 import { writeHostFile } from "../../lab/machines/files.ts";
 import { crashHost, shutdownHost } from "../../lab/machines/power.ts";
@@ -40,13 +40,16 @@ export async function bootStory(name: string, roots: readonly string[] = []): Pr
   const guests = { first: container("files", "192.168.1"), second: container("music", "192.168.2") };
   const hosts = await prepareDefaultHosts(name, roots, guests);
   const { plan, host, sh } = hosts.lab;
-  await setLink(plan, "first", "second", { rateMbit: 20, queueBytes: 200_000 });
+  await limitUplinks(hosts.lab);
   // The host that receives the webhooks also stands for the owner's laptop.
   await writeHostFile(plan, host("hooks"), "/root/user.key", await createAuthKey(plan, { tags: [] }), 0o600);
   const login = `--login-server ${loginServer(plan)} --auth-key file:/root/user.key`;
   await sh("hooks", `tailscale up ${login} --hostname laptop --accept-routes`);
   return hosts;
 }
+
+const limitUplinks = ({ plan }: Fixture) =>
+  setLink(plan, "router-home", "router-parents", { rateMbit: 20, queueBytes: 200_000 });
 
 /** The laptop reaches guest 100 under its address from home. */
 const untilReachable = (lab: Fixture) =>
@@ -97,11 +100,16 @@ export const ACTIONS: Readonly<Record<string, (hosts: DefaultHosts) => Promise<u
     await untilReachable(lab);
   },
 
-  async "pve boots, does not start guest 100, and saves its changes"({ lab }) {
-    await bootHost(lab.plan, lab.host("first"));
+  async "pve boots two minutes before its router, does not start guest 100, and saves its changes"({ lab }) {
+    await cutRole(lab.plan, "router-home");
+    await switchOn(lab.plan, lab.host("first"), () => undefined);
+    await Bun.sleep(120_000);
+    await heal(lab.plan);
+    await limitUplinks(lab);
     await untilWritable(lab, HOSTS, 3);
     await until(lab, "first", "systemctl is-active pve-guests");
-    expect(await lab.sh("first", "lxc-ls --running")).not.toContain("100");
+    console.log(await lab.sh("first", "journalctl -b -u tailmox-start-guests -o short-monotonic"));
+    expect(await lab.sh("first", "journalctl -b -q -u pve-container@100")).toBe("");
     await untilSaved(lab, "second");
   },
 
