@@ -84,11 +84,9 @@ export async function readApprovedSubnets(cluster: Cluster): Promise<readonly st
 /** The next host cannot see the policy, and learns from this that the guest network needs no further change of it. */
 export function recordApprovedSubnets(cluster: Cluster, subnets: readonly string[]): Promise<void> {
   const change = { what: "record that the policy has the rules for guests", undo: "nothing" };
-  return cluster
-    .state(NODE_LANS_STATE)
-    .update(change, (now) => ({
-      nodeLans: [],
-      ...now,
-      approvedSubnets: [...new Set([...(now?.approvedSubnets ?? []), ...subnets])],
-    }));
+  return cluster.state(NODE_LANS_STATE).update(change, (now) => ({
+    nodeLans: [],
+    ...now,
+    approvedSubnets: [...new Set([...(now?.approvedSubnets ?? []), ...subnets])],
+  }));
 }
