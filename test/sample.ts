@@ -71,7 +71,7 @@ const SECONDS: Readonly<Record<string, number>> = {
   "scenarios/one-cluster": 310,
   "scenarios/package": 305,
   "scenarios/preflight": 110,
-  "scenarios/power-cut": 600,
+  "scenarios/power-cut": 400,
   "scenarios/primary-site": 265,
   "scenarios/qdevice": 800,
   "scenarios/qdevice-and-nodes": 400,

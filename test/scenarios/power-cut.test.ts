@@ -55,10 +55,9 @@ describeLab("a power cut at the primary site needs one command", () => {
 
     await until(lab, "pve2", "systemctl is-active pve-guests");
 
-    const said = await journal("pve2", "tailmox-takeover");
-    console.log(said);
-    expect(await runningOn(lab, "pve2"), said).toEqual([100]);
-    expect(said).toContain("pve2 works alone again");
+    expect(await runningOn(lab, "pve2")).toEqual([100]);
+    // The service says so only after it has verified the quorum, which Proxmox does not wait for.
+    await until(lab, "pve2", "journalctl -b -u tailmox-takeover | grep -q 'pve2 works alone again'");
   });
 
   test("the primary boots long before its router, and starts only the guest that it still has", async () => {
@@ -76,9 +75,10 @@ describeLab("a power cut at the primary site needs one command", () => {
     const said = await journal("pve1", "tailmox-start-guests");
     console.log(said);
     expect(said).toContain("/etc/pve has the changes of pve2");
-    expect(await lab.sh("pve1", "cat /var/log/pve/tasks/index /var/log/pve/tasks/active")).not.toContain(
-      "qmstart:100",
-    );
+    // The mock has no list of active tasks.
+    const tasks = await lab.sh("pve1", "cat /var/log/pve/tasks/index; cat /var/log/pve/tasks/active || true");
+    expect(tasks).toContain("qmstart:101");
+    expect(tasks).not.toContain("qmstart:100");
     expect([await runningOn(lab, "pve1"), await runningOn(lab, "pve2")]).toEqual([[101], [100]]);
     await untilSaved(lab);
     expect(await lab.holds("pve2", `test -e ${WORKING_ALONE_STATE.path}`)).toBe(false);
