@@ -4,7 +4,7 @@ import { type ErrorCode, UserError } from "../errors.ts";
 import { lastLines, listed } from "../format.ts";
 import type { Host, Reader, Writer } from "./host.ts";
 import { assertNotStopped } from "./interrupt.ts";
-import { pollUntil, type RunResult } from "./run.ts";
+import { pollUntil, type RunResult, SYNC_MS } from "./run.ts";
 import { unreached } from "./ssh.ts";
 import type { Step } from "./step.ts";
 import { unix } from "./unix-text.ts";
@@ -64,7 +64,7 @@ async function install(
       done = await apt(...argv);
     }
     const { exitCode, stdout, stderr } = done;
-    if (exitCode === 0) return;
+    if (exitCode === 0) return syncPackages(writer);
     // apt-get fails with 100, and ssh with 255.
     if (exitCode === 255) throw unreached(host.name, lastLines(stderr) || "the SSH connection was lost");
     const reasons = `${stdout}${stderr}`.split("\n").filter((line) => /^(?:E|W|Err)[: ]/.test(line));
@@ -74,6 +74,16 @@ async function install(
       fix: `on ${host.name}, run apt-get update; apt-get install ${list}, then run the same command again`,
     });
   });
+}
+
+/**
+ * dpkg does not flush configuration files, so a power failure soon after an installation leaves them empty, and
+ * tailscaled then does not start (docs/dev/facts/hosts.md#dpkg-and-power-failures).
+ */
+export const SYNC_PACKAGES = ["sync", "--file-system", "/etc", "/var/lib"] as const;
+
+export async function syncPackages(writer: Pick<Writer, "run">): Promise<void> {
+  await writer.run(SYNC_PACKAGES, { timeoutMs: SYNC_MS });
 }
 
 /**

@@ -1,7 +1,7 @@
 /** Makes a node catch up with the network table. unit.ts has the part for its service. */
 
 import type { Host } from "../../host/host.ts";
-import { missingOn } from "../../host/packages.ts";
+import { missingOn, SYNC_PACKAGES } from "../../host/packages.ts";
 import { commandFailed } from "../../host/run.ts";
 import { runTransient } from "../../host/transient.ts";
 import { isActive, isUnitBusy, unitPath } from "../../host/unit.ts";
@@ -65,6 +65,7 @@ async function planPackages(here: Host, node: string, missing: readonly string[]
           "TimeoutStartSec=3600",
           // Proxmox's enterprise repository fails without a subscription.
           "ExecStartPre=-/usr/bin/apt-get update",
+          `ExecStartPost=-${SYNC_PACKAGES.join(" ")}`,
           "ExecStartPost=-/usr/bin/systemctl start --no-block tailmox-config.service",
         ],
         failure: commandFailed(writer),

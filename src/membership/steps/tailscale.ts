@@ -1,6 +1,6 @@
 import { UserError } from "../../errors.ts";
 import type { Argv, Host, Writer } from "../../host/host.ts";
-import { updateLists } from "../../host/packages.ts";
+import { syncPackages, updateLists } from "../../host/packages.ts";
 import { poll, type RunResult, waitFor } from "../../host/run.ts";
 import type { Step } from "../../host/step.ts";
 import {
@@ -64,6 +64,7 @@ async function installPackage(writer: Writer, onProgress: (message: string) => v
   assertAptWorked("update", await updateLists(writer, only, onProgress));
   onProgress("installing the package");
   await apt(writer, ["install", "-y", "tailscale", "tailscale-archive-keyring"]);
+  await syncPackages(writer);
 }
 
 async function apt(writer: Writer, args: Argv): Promise<void> {

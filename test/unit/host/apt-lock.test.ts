@@ -43,8 +43,8 @@ afterEach(async () => {
   await rm(dir, { recursive: true });
 });
 
-test("a package is installed from current lists although another apt was updating them", async () => {
-  const { transport } = fakeHost({}, {});
+test("a package is installed from current lists although another apt was updating them, and is flushed", async () => {
+  const { transport, changes } = fakeHost({}, {});
   const exitCodes: (number | null)[] = [];
   const withRealUpdate = async (argv: Argv) => {
     if (!argv.includes("update")) return transport.run(argv);
@@ -58,6 +58,7 @@ test("a package is installed from current lists although another apt was updatin
   await step?.do(host, () => undefined);
   expect(exitCodes).toEqual([100, 0]);
   expect((await readdir(join(dir, "var/lib/apt/lists"))).join()).toContain("Packages");
+  expect(changes.at(-1)).toBe("run sync --file-system /etc /var/lib");
 }, 30_000);
 
 test("listing the updates does not need the lock", async () => {
