@@ -65,6 +65,7 @@ export function retireAdvice(node: RemovedNode): string {
 /** `rejecting` are the nodes that refuse this one's root key, while it sees no other node. */
 export function shutOutProblem(node: RemovedNode, rejecting: readonly string[]): Problem {
   const { name } = node;
+  const [other] = rejecting;
   return {
     id: SHUT_OUT,
     level: "broken",
@@ -74,6 +75,9 @@ export function shutOutProblem(node: RemovedNode, rejecting: readonly string[]):
       `${name} was probably removed from the cluster: it sees no other node, ` +
       `and ${listed(rejecting)} ${rejecting.length === 1 ? "rejects" : "reject"} its root SSH key`,
     why: describeSecondInstances(node),
-    fix: `on ${rejecting[0]}: tailmox status. If that no longer lists ${name}, run on ${name}: ${retireAdvice(node)}`,
+    // The rollback of a join looks the same from here, and this node's guests are then the only instances.
+    fix:
+      `on ${other}: tailmox status. If ${other} is in no cluster, let it join again with tailmox setup. ` +
+      `If it shows a cluster without ${name}, run on ${name}: ${retireAdvice(node)}`,
   };
 }

@@ -79,6 +79,17 @@ test("a member whose own Tailscale is stopped says that, and nothing of the othe
   expect(ids({ pve1: alone, pve2: OFF, pve3: OFF })).toEqual(["tailscale-down"]);
 });
 
+test("after the other node's join was rolled back, the advice is to join again, and not to stop the guests", () => {
+  const cluster = clusterOf({
+    pve1: { quorum: votes([1]), group: [1] },
+    pve2: { ...OFF, silent: "shut out" },
+    pve3: OFF,
+  });
+  expect(diagnose(cluster)[0]?.fix).toContain(
+    "If pve2 is in no cluster, let it join again with tailmox setup. If it shows a cluster without pve1,",
+  );
+});
+
 test("a host that hears nobody, and whose root is let in nowhere, was probably removed, and does not go on alone", () => {
   const alone = { quorum: votes([1]), group: [1] };
   const closed = { ...OFF, silent: "shut out" } as const;
