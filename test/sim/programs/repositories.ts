@@ -12,6 +12,8 @@ export interface Repository {
 interface Sources {
   readonly subscription: string;
   readonly all: Repository[];
+  /** The files that Proxmox cannot parse, or whose names it does not accept. */
+  readonly unreadable?: readonly string[];
 }
 
 const FILE = "/etc/apt/simulated-sources.json";
@@ -51,11 +53,18 @@ export const overrides: Record<string, Program> = {
   pvesh({ node, args: [method, path, ...rest] }) {
     if (!["subscription", "apt/repositories"].some((end) => path === `/nodes/${node.name}/${end}`))
       return undefined;
-    const { subscription, all } = sourcesOf(node);
+    const { subscription, all, unreadable = [] } = sourcesOf(node);
     if (path?.endsWith("subscription")) return JSON.stringify({ status: subscription });
-    const files = Map.groupBy(all, (one) => one.path);
+    const readable = all.filter((one) => !unreadable.includes(one.path));
+    const files = Map.groupBy(readable, (one) => one.path);
+    const digest = Bun.SHA256.hash(JSON.stringify(readable), "hex");
     if (method === "get")
       return JSON.stringify({
+        digest,
+        errors: unreadable.map((file) => ({
+          path: file,
+          error: "check for repository 2 - missing package type(s)",
+        })),
         files: [...files].map(([file, own]) => ({
           path: file,
           repositories: own.map(({ uri, component, isEnabled }) => ({
@@ -65,6 +74,7 @@ export const overrides: Record<string, Program> = {
         })),
       });
     const option = (flag: string) => (rest.includes(flag) ? rest[rest.indexOf(flag) + 1] : undefined);
+    if ((option("--digest") ?? digest) !== digest) throw new Exit("detected modified configuration");
     if (method === "create") {
       const found = files.get(option("--path") ?? "")?.[Number(option("--index"))];
       if (!found) throw new Exit("invalid path or index");
@@ -73,7 +83,7 @@ export const overrides: Record<string, Program> = {
       const uri = "http://download.proxmox.com/debian/pve";
       all.push({ path: `${FOLDER}/proxmox.sources`, uri, component: "pve-no-subscription", isEnabled: true });
     } else throw new Exit("400 Parameter verification failed.");
-    giveSources(node, { subscription, all });
+    giveSources(node, { subscription, all, unreadable });
     return "";
   },
 };

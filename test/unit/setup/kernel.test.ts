@@ -1,6 +1,7 @@
 /** `tailmox setup` on hosts that have never been updated. */
 
 import { expect, test } from "bun:test";
+import { BACKUPS } from "../../../src/host/host.ts";
 import { TRIAL_STATE } from "../../../src/model/records/upgrade.ts";
 import { thinObstacles } from "../../../src/storage/thin/support.ts";
 import { asInstalled, enabledComponents, giveSources } from "../../sim/programs/repositories.ts";
@@ -131,6 +132,36 @@ test("a mirror counts as a repository, so that only the one that refuses is disa
     giveSources(node, { subscription: "notfound", all });
     await type(sim, node);
     expect(enabledComponents(node)).toEqual(["main", "pve-no-subscription"]);
+  }));
+
+test("an entry that the owner adds while reading the plan stays enabled, and the earlier files are kept", () =>
+  simulate(LAYOUT, async (sim) => {
+    const node = neverUpdated(sim);
+    const path = "/etc/apt/sources.list.d/ceph.sources";
+    node.write(path, "# a comment of the owner\n");
+    const own = { path, uri: "https://example.org/debian", component: "own", isEnabled: true };
+    const { guide } = newOwner(sim);
+    const pick: typeof guide.pick = (question, labels) => {
+      giveSources(node, { subscription: "notfound", all: [own, ...asInstalled("sources")] });
+      return guide.pick(question, labels);
+    };
+    await typeSetup(sim, node, { ...guide, pick }, {});
+    expect(enabledComponents(node)).toEqual(["own", "main", "pve-no-subscription"]);
+    const [backup] = await sim.run("pve1", ({ here }) => here.list(BACKUPS));
+    expect(node.read(`${BACKUPS}/${backup}/ceph.sources`)).toBe("# a comment of the owner\n");
+  }));
+
+test("a file of repositories that Proxmox cannot read is named, but one that apt ignores is no obstacle", () =>
+  simulate(LAYOUT, async (sim) => {
+    const node = neverUpdated(sim);
+    const sources = { subscription: "notfound", all: asInstalled("sources") };
+    giveSources(node, { ...sources, unreadable: ["/etc/apt/sources.list.d/pve-enterprise.sources"] });
+    expect((await type(sim, node)).text).toContain(
+      "cannot read /etc/apt/sources.list.d/pve-enterprise.sources",
+    );
+    expect(sim.logged(/repositories --(?:path|handle)|dist-upgrade/)).toEqual([]);
+    giveSources(node, { ...sources, unreadable: ["/etc/apt/sources.list.d/notes.txt"] });
+    expect((await type(sim, node)).outcome).toBe("needs a reboot");
   }));
 
 test("there is no reboot into a kernel without the fix", () =>
