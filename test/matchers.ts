@@ -32,7 +32,7 @@ function copyAlong(value: unknown, pattern: unknown): unknown {
     ? [...value]
     : Object.setPrototypeOf({ ...value }, Object.getPrototypeOf(value));
   for (const [key, part] of Object.entries(pattern)) {
-    if (!(key in value)) continue;
+    if (!(key in value) || (Array.isArray(value) && key === "length")) continue;
     Object.defineProperty(copy, key, { value: copyAlong(Reflect.get(value, key), part), enumerable: true });
   }
   return copy;

@@ -13,6 +13,7 @@ test.each([
   [{ a: { b: 1 } }, { a: { b: 2 } }],
   [{ a: 1 }, { b: undefined }],
   [{ a: [1, 2] }, { a: [1] }],
+  [{ a: [1, 2] }, { a: { length: 1 } }],
   [{ a: "text" }, { a: expect.any(Number) }],
   [{ a: new Map([[1, 2]]) }, { a: new Map([[1, 3]]) }],
   [{ a: new Set([1]) }, { a: new Set([2]) }],

@@ -30,7 +30,11 @@ describe("a task's identifier", () => {
       id: fc.string({ maxLength: 12, unit: "grapheme-ascii" }),
       user: fc.constantFrom("root@pam", "root@pam!token"),
     });
-    fc.assert(fc.property(parts, (given) => expect(parseUpid(formatUpid(given))).toMatchObject(given)));
+    fc.assert(
+      fc.property(parts, (given) => {
+        expect(parseUpid(formatUpid(given))).toMatchObject(given);
+      }),
+    );
   });
 
   test("leads to a log below the last hex digit of its start", () => {

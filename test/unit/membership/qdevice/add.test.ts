@@ -67,7 +67,7 @@ test(
       /^pve1: corosync-qdevice-net-certutil -m/,
       /disarm-ha/,
       EDIT,
-      /^pve1: sync/,
+      /^pve1: sync .*\/etc\/corosync/,
       /^pve1: systemctl enable corosync-qdevice/,
       /^pve1: systemctl restart corosync-qdevice/,
       / arm-ha/,
