@@ -26,7 +26,7 @@ export async function updateSteps(host: Host): Promise<Step[]> {
 function repositoriesStep(changes: RepositoryChanges): Step {
   const files = [...new Set(changes.refusing.map(({ path }) => path.slice(path.lastIndexOf("/") + 1)))];
   const parts = [
-    ...(files.length > 0 ? [`disable the enterprise repositories in ${listed(files)}`] : []),
+    ...(files.length > 0 ? [`disable the enterprise repositories in ${listed(files.toSorted())}`] : []),
     ...(changes.addsNoSubscription ? ["enable the repository pve-no-subscription"] : []),
   ];
   return {
