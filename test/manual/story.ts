@@ -19,8 +19,8 @@ import { runOnTerminal } from "./terminal.ts";
 /** The lab's name for the host that shows this name in its prompt, once the join has renamed the second. */
 export const HOST_OF_PROMPT: Readonly<Record<string, string>> = { pve: "first", pve2: "second" };
 
-/** Starts the container 100, with a static address on the LAN of its site. */
-function container(name: string, lan: string): string {
+/** Starts the container 100, with a static address on the LAN of its site, and a file of so many megabytes. */
+export function container(name: string, lan: string, megabytes = 20): string {
   const boot = `ip link set eth0 up; ip address add ${lan}.50/24 dev eth0; ip route add default via ${lan}.1`;
   return `${busyBoxIn("/tmp/template")}
 mkdir srv; ln -sf /bin/busybox sbin/init
@@ -28,10 +28,10 @@ echo ::sysinit:/etc/boot >etc/inittab
 ${scriptFile("etc/boot", boot)}
 tar czf /tmp/template.tar.gz .
 pct create 100 /tmp/template.tar.gz --hostname ${name} --ostype unmanaged --arch amd64 --memory 64 --onboot 1 \\
-  --rootfs local-lvm:0.125 --net0 name=eth0,bridge=vmbr0,ip=${lan}.50/24,gw=${lan}.1
+  --rootfs local-lvm:${Math.ceil(megabytes / 80) / 8} --net0 name=eth0,bridge=vmbr0,ip=${lan}.50/24,gw=${lan}.1
 echo 'lxc.signal.halt: SIGUSR2' >>/etc/pve/lxc/100.conf
 pct start 100
-lxc-attach 100 -- /bin/sh -c '/bin/head -c 20000000 /dev/urandom >/srv/photos.tar; /bin/sync'`;
+lxc-attach 100 -- /bin/sh -c '/bin/head -c ${megabytes}000000 /dev/urandom >/srv/photos.tar; /bin/sync'`;
 }
 
 /** Boots two default installations on the real programs. Each has the hostname pve, a guest 100 and an uplink of 20 Mbit/s. */

@@ -87,16 +87,19 @@ export async function prepareDefaultHosts(
   const lab = fixtureOf(await labUp(name, scenario));
   try {
     const key = await createAuthKey(lab.plan, { tags: [] });
-    const prepare = async (host: (typeof HOSTS)[number]) => {
-      await until(lab, host, "pvesh get /version");
-      if (lab.host(host).zfs) await until(lab, host, ADD_ZFS);
-      await until(lab, host, "pvesm status | grep 'local-.* active'");
+    // One after the other, because the order decides their addresses, and which is called pve-1 in the tailnet.
+    for (const host of HOSTS) {
       await writeHostFile(lab.plan, lab.host(host), "/root/user.key", key, 0o600);
       await lab.sh(
         host,
         `tailscale up --login-server ${loginServer(lab.plan)} --auth-key file:/root/user.key`,
       );
       await lab.sh(host, `rm /root/user.key ${PROGRAM}`);
+    }
+    const prepare = async (host: (typeof HOSTS)[number]) => {
+      await until(lab, host, "pvesh get /version");
+      if (lab.host(host).zfs) await until(lab, host, ADD_ZFS);
+      await until(lab, host, "pvesm status | grep 'local-.* active'");
       await lab.sh(host, `set -e; ${guests[host]}`, 900_000);
     };
     await Promise.all(HOSTS.map(prepare));

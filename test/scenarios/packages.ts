@@ -36,13 +36,13 @@ export async function offerPackage(
 }
 
 /**
- * Gives a host a mock of the boot loader and of proxmox-boot-tool (docs/dev/facts/proxmox.md#reboots), with kernel 9.8
+ * Gives a host a mock of the boot loader and of proxmox-boot-tool (docs/dev/facts/proxmox.md#reboots), with `kernel`
  * running. `uname -r` then prints what the boot loader chose at the last boot.
  */
-export async function mockBootLoader({ sh }: Fixture, host: string): Promise<void> {
+export async function mockBootLoader({ sh }: Fixture, host: string, kernel = "9.8"): Promise<void> {
   await sh(
     host,
-    `set -e; mkdir -p /boot /etc/kernel; touch /boot/vmlinuz-9.8; echo 9.8 > /boot/running
+    `set -e; mkdir -p /boot /etc/kernel; touch /boot/vmlinuz-${kernel}; echo ${kernel} > /boot/running
 cat > /usr/local/bin/uname <<'END'
 #!/bin/sh
 [ "$1" = -r ] && exec cat /boot/running
