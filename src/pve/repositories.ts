@@ -88,7 +88,7 @@ export async function changeRepositories(host: Host, planned: RepositoryChanges)
       runOrThrow(writer, ["pvesh", method, repositoriesOf(host), ...params], commandFailed(host), {
         timeoutMs: PROXMOX_MS,
       });
-    // Proxmox writes a file anew from what it has parsed, and some comments are lost on the way.
+    // Proxmox rewrites a file from what it has parsed, and some comments are lost on the way.
     for (const path of planned.paths) {
       const text = await writer.text(path);
       if (text !== undefined) await writer.write(`${backup}/${basename(path)}`, text, 0o600);

@@ -34,8 +34,8 @@ test.each(["Running", "Stopped"])("a host whose Tailscale is %s is left as it is
   expect(await planQdeviceTailscale(witness(state).host, SPEC, undefined)).toBeUndefined();
 });
 
-test("Tailscale comes from the repository for the host's own distribution", async () => {
-  const { host } = witness(undefined, {
+test("Tailscale comes from the repository for the host's own distribution, and is flushed to disk", async () => {
+  const { host, changes } = witness(undefined, {
     "/etc/os-release": "ID=ubuntu\nID_LIKE=debian\nVERSION_CODENAME=noble\n",
   });
   const keyring = spyOn(login, "fetchKeyring").mockResolvedValue(new Uint8Array(1));
@@ -47,6 +47,7 @@ test("Tailscale comes from the repository for the host's own distribution", asyn
     keyring.mockRestore();
   }
   expect(await host.text(login.LIST_PATH)).toContain("https://pkgs.tailscale.com/stable/ubuntu noble main");
+  expect(changes.at(-1)).toBe("run sync --file-system /etc /var/lib");
 });
 
 test("the key is created only for the login, is in no argument, and does not stay on the host", async () => {
