@@ -67,6 +67,7 @@ const READING: (readonly string[])[] = [
   ["corosync-cmapctl", "nodelist."],
   ["corosync-cmapctl", "quorum.device."],
   ["corosync-cmapctl", "runtime."],
+  ["corosync-cmapctl", "totem."],
   ["corosync-cpgtool"],
   ["corosync-quorumtool", "-s"],
   ["corosync-quorumtool", "-siH"],

@@ -82,6 +82,9 @@ export const LOCAL_CONF = "/etc/corosync/corosync.conf";
 export const AUTHKEY = "/etc/corosync/authkey";
 export const COROSYNC_MASK = "/etc/systemd/system/corosync.service";
 
+/** The corosync.conf with which a node's corosync has started, if it was started during the test. */
+export const corosyncStart = () => ({ conf: undefined as string | undefined });
+
 export class SimNode {
   name: string;
   /** The name that pmxcfs still uses after a rename. */
@@ -195,7 +198,10 @@ export class SimNode {
   startService(name: string): void {
     if (name === "corosync" && !this.canStartCorosync) return;
     if (!this.stopped.delete(name)) return;
-    if (name === "corosync") this.world.networkChanged();
+    if (name === "corosync") {
+      this.remember(corosyncStart).conf = this.read(LOCAL_CONF);
+      this.world.networkChanged();
+    }
     if (name === "pve-cluster") this.startService("corosync");
   }
 
@@ -371,6 +377,7 @@ export class SimNode {
     this.hasSeenCorosync = false;
     this.isLocalMode = false;
     if (!this.canStartCorosync) this.stopped.add("corosync");
+    this.remember(corosyncStart).conf = this.read(LOCAL_CONF);
     for (const module of this.world.modules) module.boot?.(this);
     this.world.onBoot?.(this);
     this.world.networkChanged();

@@ -465,6 +465,6 @@ function corosyncConf(nodes: readonly SimNode[], onLan: boolean, qdevice: boolea
     "  device {\n    model: net\n    net {\n      algorithm: ffsplit\n      host: 100.64.0.99\n      tls: on\n    }\n    votes: 1\n  }\n";
   return (
     `nodelist {\n${list.join("")}}\n\nquorum {\n${qdevice ? device : ""}  provider: corosync_votequorum\n}\n\n` +
-    "totem {\n  cluster_name: tailmox\n  config_version: 1\n  interface {\n    linknumber: 0\n  }\n  ip_version: ipv4-6\n  link_mode: passive\n  secauth: on\n  version: 2\n}\n"
+    "totem {\n  cluster_name: tailmox\n  config_version: 1\n  interface {\n    linknumber: 0\n  }\n  ip_version: ipv4-6\n  link_mode: passive\n  netmtu: 1080\n  secauth: on\n  version: 2\n}\n"
   );
 }

@@ -13,9 +13,9 @@ import {
 } from "./timers.ts";
 
 const MODELLED = Object.keys(totemSettings.shape);
-/** Proxmox writes these keys. They have no bearing on the timeouts, so they need no mention. */
+/** Proxmox or tailmox writes these keys. They have no bearing on the timeouts, so they need no mention. */
 const IRRELEVANT =
-  /^(?:version|config_version|cluster_name|ip_version|link_mode|secauth|crypto_\w+|transport|linknumber|knet_link_priority|bindnetaddr|ringnumber)$/;
+  /^(?:version|config_version|cluster_name|ip_version|link_mode|netmtu|secauth|crypto_\w+|transport|linknumber|knet_link_priority|bindnetaddr|ringnumber)$/;
 /** Larger values are mistakes, and would make the simulation slow. */
 const MOST: Readonly<Record<string, number>> = {
   token_coefficient: 10_000,

@@ -20,6 +20,7 @@ import { syncDisk, untilProxmoxAnswers } from "../../pve/publish-address.ts";
 import { createCommand } from "../../pve/pvecm.ts";
 import type { ClusterStatus, Membership } from "../../pve/types.ts";
 import { untilQuorate } from "../own-cluster.ts";
+import { SMALL_MESSAGES, startSmallMessages } from "./message-size.ts";
 
 const WHY_TIMEOUTS =
   "the default timeouts assume a LAN; over the internet, even slight packet loss makes nodes drop out";
@@ -195,8 +196,12 @@ export function setInitialTimeouts(
 /** The caller holds the cluster lock. A failure leaves a working cluster, so it is returned as text for the result. */
 async function trySetTimeouts(host: Host): Promise<string> {
   const lastError = await publishWithRetries(host, { lockMs: RETRY_MS, otherMs: RETRY_MS }, () => undefined);
-  if (lastError === undefined) return "";
-  return `, but still has the default corosync timeouts (${messageOf(lastError)})`;
+  if (lastError !== undefined)
+    return `, but still has the default corosync timeouts (${messageOf(lastError)})`;
+  return startSmallMessages(host).then(
+    () => "",
+    (error: unknown) => `, but ${messageOf(error)}`,
+  );
 }
 
 /** Retries until it succeeds or the time is up, and returns the last error in that case. */
@@ -220,7 +225,8 @@ async function publishWithRetries(
 
 async function publishTimeouts(host: Host): Promise<void> {
   const old = (await host.text(MASTER_CONF)) ?? "";
-  const { texts } = tuneTexts(old, settingsEdit(FOUNDERS_SETTINGS));
+  const { totem, link } = settingsEdit(FOUNDERS_SETTINGS);
+  const { texts } = tuneTexts(old, { totem: { ...totem, ...SMALL_MESSAGES }, link });
   await openCorosyncConfig(host).publish(old, texts.new, {
     what: "corosync timeouts for a WAN",
     undo: "tailmox tune --to pve-9",

@@ -26,6 +26,7 @@ import { corosyncOrder } from "../steps/corosync-drop-in.ts";
 import { createCluster, repairCorosyncKey, setInitialTimeouts } from "../steps/create-cluster.ts";
 import { dissolveCluster } from "../steps/dissolve-cluster.ts";
 import { armGuardStep, JOIN_UNIT, joinCluster } from "../steps/join-cluster.ts";
+import { planSmallMessages } from "../steps/message-size.ts";
 import { findNodesLackingNames, updateNodeNames } from "../steps/node-names.ts";
 import { offerService } from "../steps/offer-service.ts";
 import { assertNoOtherCluster } from "./create-or-join.ts";
@@ -321,6 +322,7 @@ async function allSteps(decision: PlannedDecision, input: PlanInput): Promise<St
     // The join creates a new certificate anyway (docs/dev/facts/proxmox.md#name-and-address).
     publishAddress({ node, address, renewCertificate: false }),
     ...(await planExtraLinks(cluster, shell, reach, plainLock)),
+    ...(await planSmallMessages(cluster, shell, reach, plainLock)),
     armGuardStep(
       { node, cluster: cluster.name, unit: JOIN_UNIT, joinTimeoutMs, program: ownProgram() },
       lock,

@@ -46,6 +46,12 @@ export async function readLoadedQdevice(node: Runner): Promise<string | undefine
   return (await readCmap(node, ["quorum.device."])).get("quorum.device.net.host");
 }
 
+/** Whether corosync has started without `netmtu`, which a reload does not add. Returns false if it does not answer. */
+export async function sendsLargeMessages(node: Runner): Promise<boolean> {
+  const totem = await readCmap(node, ["totem."]);
+  return totem.has("totem.cluster_name") && !totem.has("totem.netmtu");
+}
+
 /** The settings that a node's corosync has in force, and its counters. */
 export interface CorosyncState {
   readonly name: string;

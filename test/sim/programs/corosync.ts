@@ -1,3 +1,4 @@
+import { corosyncStart, LOCAL_CONF } from "../node.ts";
 import { Exit, type Program, type SimNode } from "../world.ts";
 
 /* corosync's tools, `pvecm`, and the view into pmxcfs (docs/dev/facts/corosync.md#votes, docs/dev/facts/proxmox.md#cluster-status). */
@@ -47,6 +48,15 @@ function linkStatistics(node: SimNode): string {
   return rows.join("");
 }
 
+/** A reload does not change these keys (docs/dev/facts/corosync.md#keys-and-limits). */
+function totemAtStart(node: SimNode): string {
+  if (node.stopped.has("corosync")) return "";
+  const conf = node.remember(corosyncStart).conf ?? node.read(LOCAL_CONF) ?? "";
+  return [...conf.matchAll(/^\s*(cluster_name|netmtu): (\S+)$/gm)]
+    .map(([, key, value]) => `totem.${key} (str) = ${value}\n`)
+    .join("");
+}
+
 export const programs: Record<string, Program> = {
   "corosync-quorumtool": ({ node, args: [flag, votes] }) =>
     flag === "-e" ? setExpected(node, Number(votes)) : printStatus(node),
@@ -56,6 +66,7 @@ export const programs: Record<string, Program> = {
   },
   "corosync-cmapctl"({ node, args }) {
     if (args[0] === "-m") return linkStatistics(node);
+    if (args[0] === "totem.") return totemAtStart(node);
     if (args[0] === "runtime.")
       return node.ring.map(({ id }) => `runtime.members.${id}.status (str) = joined\n`).join("");
     if (args[0] !== "-s" || args[1] !== "quorum.device.votes") return undefined;

@@ -30,7 +30,7 @@ test.each([
 ])("%p is refused", (text, why) => expect(() => read(text)).toThrow(why));
 
 test.each([
-  [totem("token: 12000", "netmtu: 1200"), 'line 3: the key "netmtu"'],
+  [totem("token: 12000", "window_size: 20"), 'line 3: the key "window_size"'],
   [`${totem("token: 12000")}\nquorum {\ntoken: 5000\n}`, "line 5: token"],
   [totem("token: 12000", "interface {", "token: 5000", "}"), "line 4: token"],
   [totem("token: 5000", "token: 12000"), "lines 2 and 3"],

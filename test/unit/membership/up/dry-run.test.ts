@@ -33,6 +33,7 @@ const PVE = {
   pveversion: "pve-manager/9.1.2/9d436f37a0ac4172 (running kernel: 6.17.2-1-pve)\n",
   "uname -n": "pve1\n",
   "pvesh get": "{}",
+  "corosync-cmapctl": "",
   "systemctl is-active tailmox-protect": "active\n",
   // The protection of a newer release is left alone.
   "/usr/bin/tailmox --version": "tailmox 99.0.0\n",
