@@ -40,7 +40,7 @@ import { formatTestFailover, TESTS_STATE } from "../model/records/scheduled-test
 import { findNodeOrSite } from "../model/sites/arguments.ts";
 
 const failoverFlags = {
-  all: ["--all", "include guests that do not start at boot"],
+  all: ["--all", "include guests that were off"],
   from: [
     "--from <POINT>",
     "start the guests from an older restore point, given by its name or its time",
@@ -109,8 +109,8 @@ export const failoverCommand = defineCommand({
   args: "[NODE|SITE] [VMID...]",
   flags: failoverFlags,
   help: `Run this on one of the remaining nodes; NODE is the failed node. It starts the
-guests that have "Start at boot" set, or the guests that you name. If the
-remaining nodes have no quorum, it lowers the expected votes first.
+guests that were running or have "Start at boot" set, or those that you name.
+If the remaining nodes have no quorum, it lowers the expected votes first.
 
 With a SITE, one plan covers all of its nodes that are offline, and their guests
 start at other sites. tailmox status lists the sites.

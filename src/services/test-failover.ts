@@ -23,6 +23,7 @@ import { withDeadline } from "../host/run.ts";
 import { routinely } from "../host/unattended.ts";
 import { findHindrance } from "../model/activity/read.ts";
 import type { Cluster } from "../model/cluster.ts";
+import { readClusterFacts } from "../model/guests/cluster-facts.ts";
 import {
   FIRST_SCHEDULED_VMID,
   type QueuedTest,
@@ -92,7 +93,7 @@ async function testQueued(
   if (attempts >= MOST_ATTEMPTS) return skip(`its test on ${here.name} was interrupted ${attempts} times`);
   const config = await cluster.config();
   const guest = await findSetup(config, id);
-  if (!guest || !isWanted(guest, tests) || guest.home === here.name)
+  if (!guest || !isWanted(await readClusterFacts(here), guest, tests) || guest.home === here.name)
     return skip("it was moved, changed or deleted before its turn");
   const busy = await findHindrance(config, "test", guest);
   if (busy) return skip(busy.why);

@@ -28,6 +28,7 @@ import { needsPart } from "./parts/boot-needs.ts";
 import { deletedSettingsPart, settingsCopyPart } from "./parts/deleted-settings.ts";
 import { locationPart } from "./parts/location.ts";
 import { removalPart } from "./parts/removal.ts";
+import { runningPart } from "./parts/running.ts";
 import { sitesPart } from "./parts/sites.ts";
 import { snippetsPart } from "./parts/snippets.ts";
 import { storageSpacePart } from "./parts/storage-space.ts";
@@ -56,6 +57,9 @@ export const PARTS: readonly Part[] = [
 
   // A node may depend on this to come back from its next reboot.
   startPart,
+
+  // A failover depends on this, so no slow part comes before it.
+  runningPart,
 
   // The sites, on which the later parts depend.
   sitesPart,

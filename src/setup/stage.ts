@@ -5,6 +5,8 @@ import { type GuestRow, listWithSites } from "../guests/index.ts";
 import type { Host } from "../host/host.ts";
 import type { Consent, Guide, Ui } from "../host/ui.ts";
 import type { Cluster } from "../model/cluster.ts";
+import { readClusterFacts } from "../model/guests/cluster-facts.ts";
+import { failsOverUnasked } from "../model/placement/selection.ts";
 import { readSettings, type Settings } from "../model/settings/settings.ts";
 import type { Sites } from "../model/sites/sites.ts";
 import type { GuestSetup } from "../pve/guests/guest.ts";
@@ -103,6 +105,8 @@ export interface Protected extends GuestRow {
   readonly setup: GuestSetup;
   /** Whether any of its data outlasts the loss of its whole site, or of its node if there is only one site. */
   readonly hasDataElsewhere: boolean;
+  /** See `failsOverUnasked`. */
+  readonly isSelected: boolean;
 }
 
 /** Throws E_STATE_FILE if the settings are damaged, because every stage would then seem to be missing. */
@@ -121,8 +125,9 @@ export async function readFacts(cluster: Cluster): Promise<Facts> {
 }
 
 async function readGuests(cluster: Cluster, { votes }: Sites): Promise<Protected[]> {
-  const [{ guests: rows, sites }, ...lists] = await Promise.all([
+  const [{ guests: rows, sites }, facts, ...lists] = await Promise.all([
     listWithSites(cluster),
+    readClusterFacts(cluster.here),
     ...[...votes.keys()].map((node) => cluster.guests.list(node)),
   ]);
   const setups = new Map(lists.flat().map((guest) => [guest.id, guest]));
@@ -131,7 +136,13 @@ async function readGuests(cluster: Cluster, { votes }: Sites): Promise<Protected
     const setup = setups.get(row.guest);
     if (!protection || !setup) return [];
     const { source } = fates.find(({ guest }) => guest === row.guest) ?? protection;
-    return { ...row, protection, setup, hasDataElsewhere: source !== "none" };
+    return {
+      ...row,
+      protection,
+      setup,
+      hasDataElsewhere: source !== "none",
+      isSelected: failsOverUnasked(facts, setup),
+    };
   });
 }
 

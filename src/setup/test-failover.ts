@@ -20,7 +20,6 @@ import { ADDS_ID_RANGES } from "../model/replicas/id-maps.ts";
 import { REPLICATE_RATE, REPLICATE_WINDOW } from "../model/settings/keys.ts";
 import { siteWith } from "../model/sites/sites.ts";
 import { hasTag } from "../pve/guests/config.ts";
-import { isMeantToRun } from "../pve/guests/guest.ts";
 import { alertsStage } from "./alerts.ts";
 import { needsOwner, slowestRate } from "./replication.ts";
 import { type Facts, type Protected, readFacts, type Setup, type Stage } from "./stage.ts";
@@ -128,13 +127,13 @@ function named(guests: readonly Protected[]): string {
   return formatGuests(guests.map(({ guest }) => guest));
 }
 
-/** A failover starts the guests that start at boot. If there are none, a test of the others is still worth having. */
+/** The test covers the guests that a failover starts. If there are none, a test of the others is still worth having. */
 function sortOut(all: readonly Protected[]): Record<"ready" | "syncing", Protected[]> {
   const allowed = all.filter(
     ({ setup, protection }) => !protection.onlyByName && !hasTag(setup, NO_TEST_TAG),
   );
-  const atBoot = allowed.filter(({ setup }) => isMeantToRun(setup));
-  const chosen = atBoot.length > 0 ? atBoot : allowed;
+  const selected = allowed.filter(({ isSelected }) => isSelected);
+  const chosen = selected.length > 0 ? selected : allowed;
   const syncing = chosen.filter(({ firstCopies }) => firstCopies.length > 0);
   const hasData = ({ protection: { source } }: Protected) => source === "replica" || source === "backup";
   return { ready: chosen.filter((guest) => hasData(guest) && !syncing.includes(guest)), syncing };

@@ -19,6 +19,7 @@ const WRITERS = [
   "guests/backup-copies/jobs",
   "guests/failover/alone",
   "guests/failover/routers",
+  "guests/failover/running",
   "guests/failover/split-guards",
   "guests/restore/saved-space",
   "guests/restore/scheduled/points",

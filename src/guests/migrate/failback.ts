@@ -143,10 +143,14 @@ async function findLentDisks(
   return found;
 }
 
-/** A running guest would not notice a restored setting, unless that is only an unused disk or part of a snapshot. */
+/** A running guest would not notice a restored setting, unless that is "Start at boot", an unused disk or part of a snapshot. */
 export function needsRestart(failback: Failback | undefined): boolean {
   if (failback?.switchData || failback?.movesWhileOff) return true;
-  return failback?.changes.some((one) => isCurrent(one) && volumeRole(one.key) !== "unused") === true;
+  return (
+    failback?.changes.some(
+      (one) => isCurrent(one) && one.key !== "onboot" && volumeRole(one.key) !== "unused",
+    ) === true
+  );
 }
 
 /** Such as "restore its original scsi1 and usb0", or undefined if there is nothing to restore. */

@@ -6,6 +6,7 @@
 import { clock } from "../../host/clock.ts";
 import { readState } from "../../host/state-file.ts";
 import type { Cluster } from "../../model/cluster.ts";
+import { readClusterFacts } from "../../model/guests/cluster-facts.ts";
 import { QUEUE_STATE } from "../../model/records/initial-syncs.ts";
 import type { FirstTest, ScheduledTests, TestResult } from "../../model/records/scheduled-tests.ts";
 import { NO_SCHEDULE, TEST_FAILOVER } from "../../model/settings/keys.ts";
@@ -49,7 +50,7 @@ export async function queueArrived(
   for (const id of arrived) {
     const guest = await findSetup(config, id);
     const sorted =
-      guest && isWanted(guest, tests)
+      guest && isWanted(await readClusterFacts(cluster.here), guest, tests)
         ? await sortOut(cluster, guest.home, [guest], hosts)
         : { testable: [], results: [resultOf(id, "skipped", "it was changed or deleted before its turn")] };
     placed.push(...sorted.testable);

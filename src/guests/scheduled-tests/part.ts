@@ -8,6 +8,7 @@
 import { clock } from "../../host/clock.ts";
 import { PROGRAM } from "../../host/programs.ts";
 import type { Cluster } from "../../model/cluster.ts";
+import { readClusterFacts } from "../../model/guests/cluster-facts.ts";
 import type { Part, PartStep } from "../../model/parts/part.ts";
 import { backgroundStep, type ScheduledUnit } from "../../model/parts/runner.ts";
 import { NO_TEST_TAG, TEST_UNIT, TESTS_STATE } from "../../model/records/scheduled-tests.ts";
@@ -38,10 +39,10 @@ export const testFailoverPart: Part = {
       return { steps: [reschedule(cluster, schedule)] };
     const failed =
       tests?.testResults.flatMap(({ guest, outcome }) => (outcome === "failed" ? guest : [])) ?? [];
-    const unwanted =
-      failed.length > 0
-        ? (await cluster.guests.list(node, failed)).filter((one) => !isWanted(one, tests))
-        : [];
+    const facts = failed.length > 0 && (await readClusterFacts(cluster.here));
+    const unwanted = facts
+      ? (await cluster.guests.list(node, failed)).filter((one) => !isWanted(facts, one, tests))
+      : [];
     if (unwanted.length > 0)
       return { steps: unwanted.map(({ id }) => forgetFailure(cluster, id)), isBookkeeping: true };
     // A node with an earlier release takes guests off the queue, but knows nothing of a first test.
@@ -63,7 +64,7 @@ export const testFailoverPart: Part = {
   async preview({ settings }) {
     if ((settings.peek(TEST_FAILOVER) ?? NO_SCHEDULE) === NO_SCHEDULE) return [];
     return [
-      "At each scheduled time, a clone of each replicated guest that starts at boot is booted without a network, " +
+      "At each scheduled time, a clone of each guest that a failover would start is booted without a network, " +
         `and deleted again. To leave a guest out, give it the Proxmox tag ${NO_TEST_TAG}.`,
       "A guest that has only a backup is restored for that, if the backup is at the testing site and there is room.",
       "A replica on LVM-thin is also compared with its source, which reads all of its data on both nodes.",

@@ -2,7 +2,8 @@
 
 import { clock } from "../../host/clock.ts";
 import type { Cluster } from "../../model/cluster.ts";
-import { readClusterFacts } from "../../model/guests/cluster-facts.ts";
+import { type ClusterFacts, readClusterFacts } from "../../model/guests/cluster-facts.ts";
+import { failsOverUnasked } from "../../model/placement/selection.ts";
 import {
   NO_TEST_TAG,
   type QueuedTest,
@@ -12,7 +13,7 @@ import {
 } from "../../model/records/scheduled-tests.ts";
 import { siteWith } from "../../model/sites/sites.ts";
 import { hasTag } from "../../pve/guests/config.ts";
-import { type GuestSetup, isMeantToRun } from "../../pve/guests/guest.ts";
+import type { GuestSetup } from "../../pve/guests/guest.ts";
 import { onlineNames } from "../../pve/membership.ts";
 import type { PveNode } from "../../pve/nodes.ts";
 import { jobsOf } from "../../pve/replication/jobs.ts";
@@ -62,10 +63,10 @@ export function editQueued(
   });
 }
 
-/** If no guest starts at boot, the first test covers the others. */
-export function isWanted(guest: GuestSetup, tests?: ScheduledTests): boolean {
+/** The tests cover the guests that a failover starts. If there are none, the first test covers the others. */
+export function isWanted(facts: ClusterFacts, guest: GuestSetup, tests?: ScheduledTests): boolean {
   const isAsked = tests?.firstTest?.guests.includes(guest.id) === true;
-  return (isAsked || isMeantToRun(guest)) && !hasTag(guest, NO_TEST_TAG);
+  return (isAsked || failsOverUnasked(facts, guest)) && !hasTag(guest, NO_TEST_TAG);
 }
 
 export function queued({ guest, node }: Planned): QueuedTest {
@@ -91,12 +92,12 @@ export async function beginRound(cluster: Cluster): Promise<void> {
   const config = await cluster.config();
   const online = await onlineNames(cluster.here);
   const hosts = [...(await cluster.nodes(online)).values()];
-  const { backupCopies } = await readClusterFacts(cluster.here);
+  const facts = await readClusterFacts(cluster.here);
   // A round begins only if the missing nodes are away on purpose. Their guests' last results say more than a skip.
   const isWaiting = ({ id }: GuestSetup) => {
     const targets = [
       ...jobsOf(config, id).map(({ target }) => target),
-      ...backupCopies.flatMap(({ guest, to }) => (guest === id ? to : [])),
+      ...facts.backupCopies.flatMap(({ guest, to }) => (guest === id ? to : [])),
     ];
     return targets.length > 0 && !targets.some((name) => online.includes(name));
   };
@@ -104,7 +105,7 @@ export async function beginRound(cluster: Cluster): Promise<void> {
   const placed: Planned[] = [];
   const results: TestResult[] = [];
   for (const node of config.members.keys()) {
-    const wanted = (await guestsOn(config, node)).filter((one) => isWanted(one));
+    const wanted = (await guestsOn(config, node)).filter((one) => isWanted(facts, one));
     const guests = wanted.filter((one) => !isWaiting(one));
     postponed.push(...wanted.filter(isWaiting).map(({ id }) => id));
     if (guests.length === 0) continue;
@@ -133,8 +134,9 @@ export async function beginRound(cluster: Cluster): Promise<void> {
 
 /** Whether a round would test any of these guests now. */
 export async function wouldTestAny(cluster: Cluster, guests: readonly GuestSetup[]): Promise<boolean> {
+  const facts = await readClusterFacts(cluster.here);
   const wanted = Map.groupBy(
-    guests.filter((one) => isWanted(one)),
+    guests.filter((one) => isWanted(facts, one)),
     ({ home }) => home,
   );
   if (wanted.size === 0) return false;

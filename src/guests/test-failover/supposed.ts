@@ -3,11 +3,12 @@
 import type { Reader } from "../../host/host.ts";
 import type { Cluster } from "../../model/cluster.ts";
 import { placeGuests } from "../../model/placement/assess.ts";
+import { failsOverUnasked } from "../../model/placement/selection.ts";
 import { siteOf } from "../../model/sites/sites.ts";
 import { onlineNodes } from "../../model/splits/online.ts";
 import { backingOf, servingGuests } from "../../model/storages/locate.ts";
 import { withNewServers } from "../../model/storages/observe.ts";
-import { type GuestSetup, isMeantToRun, readSetups } from "../../pve/guests/guest.ts";
+import { type GuestSetup, readSetups } from "../../pve/guests/guest.ts";
 import { readSurvey, type Survey } from "../failover/plan/place.ts";
 
 /** Like `readSurvey`, for a test of `nodes`. `name` is what the user has named: one of them, or their site. */
@@ -28,7 +29,7 @@ export async function readTestSurvey(
     guests,
   };
   // The failover would start a server even if this test is only about another guest.
-  const failed = guests.filter((guest) => nodes.includes(guest.home) && isMeantToRun(guest));
+  const failed = guests.filter((guest) => nodes.includes(guest.home) && failsOverUnasked(facts, guest));
   const { placed } = placeGuests(facts, failed, survey.nodes, outage);
   const restarted = new Map(placed.map((one) => [one.guest.id, one]));
   return { ...survey, facts, supposed: { ...outage, restarted } };

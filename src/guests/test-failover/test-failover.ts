@@ -100,8 +100,9 @@ export async function testFailovers(
     lost,
   );
   const phase = ui.progress.phase("Guests", "checking their replicas");
-  const routers = skippedRouters(options, await readClusterFacts(cluster.here), own);
-  const chosen = own.filter((guest) => isChosen(options, guest) && !routers.includes(guest));
+  const facts = await readClusterFacts(cluster.here);
+  const routers = skippedRouters(options, facts, own);
+  const chosen = own.filter((guest) => isChosen(options, facts, guest) && !routers.includes(guest));
   const others = [...config.members.keys()].filter((name) => !lost.includes(name));
   const remaining = (await Promise.all(others.map((name) => cluster.node(name).catch(() => [])))).flat();
   const { placed, left, testable: clonable } = await planTests(cluster, lost, remaining, chosen, options);
@@ -112,7 +113,13 @@ export async function testFailovers(
   );
   phase[left.length > 0 ? "warn" : "ok"](`${testable.length} to test`);
   ui.progress.note(
-    ...formatCandidates({ placed: testable, left, byHa: [], routers, unchosen: skippedGuests(options, own) }),
+    ...formatCandidates({
+      placed: testable,
+      left,
+      byHa: [],
+      routers,
+      unchosen: skippedGuests(options, facts, own),
+    }),
     ...placed
       .filter((one) => !clonable.includes(one))
       .map(({ guest }) => `${guest.title} is not tested: only disks on ZFS or LVM-thin can be cloned`),

@@ -6,6 +6,7 @@ import type { GuestConfigs } from "../../model/guests/guest-configs.ts";
 import { failbackNodeOf } from "../../model/guests/left-out.ts";
 import { failoversOf, type InspectedCluster } from "../../model/inspection/inspected.ts";
 import { dataTimeOf, formatAdjustments, verdictOf } from "../../model/placement/assessment.ts";
+import { failsOverUnasked, mayHaveRun } from "../../model/placement/selection.ts";
 import { type FailoverRecord, isDisplaced } from "../../model/records/failovers.ts";
 import { isScheduledVmid } from "../../model/test-failovers.ts";
 import { isClone } from "../../model/versions/clone-config.ts";
@@ -141,7 +142,8 @@ function prospectOf({ guest, assessment }: GuestProtection, known: KnownGuests, 
     return { ...data, state: "ha", target: node, text: "HA will recover it", remark: "" };
   const skipped = onlyByName
     ? "a router fails over only if you name it"
-    : !isMeantToRun(guest) && "it does not start at boot, so it fails over only if you name it";
+    : !failsOverUnasked(known.cluster, guest) &&
+      `${mayHaveRun(known.cluster, guest) ? "it does not start at boot" : "it was off"}, so it fails over only if you name it`;
   return {
     ...data,
     state: skipped ? "skipped" : "startable",

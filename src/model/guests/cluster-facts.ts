@@ -16,6 +16,7 @@ import { BACKUP_LISTINGS_STATE, type BackupListing } from "../records/backup-lis
 import { NETWORK_FILE, NETWORK_STATE, type NetworkTable } from "../records/network.ts";
 import { NEEDED_STATE, type RecordedNeed } from "../records/no-quorum.ts";
 import { NODE_LANS_STATE, type NodeLans } from "../records/node-lans.ts";
+import { type GuestPower, RUNNING_STATE } from "../records/running.ts";
 import { SETTINGS_STATE } from "../records/settings.ts";
 import { type Observer, STORAGES_STATE } from "../records/storages.ts";
 import { parseSettings, type Settings } from "../settings/settings.ts";
@@ -47,6 +48,8 @@ export interface ClusterFacts {
   /** What the nodes have found on their backup storages. */
   readonly listings: readonly BackupListing[];
   readonly backupCopies: readonly BackupCopy[];
+  /** Which guests were running when their nodes last looked. */
+  readonly guestPower: readonly GuestPower[];
 }
 
 /** By a name that can serve as that of a probe. Any of these files may be missing. */
@@ -75,6 +78,7 @@ export const CLUSTER_FILES = {
   neededGuests: NEEDED_STATE.path,
   backupListings: BACKUP_LISTINGS_STATE.path,
   backupCopies: BACKUP_COPIES_STATE.path,
+  guestPower: RUNNING_STATE.path,
 } as const;
 
 /** `textOf` gets a path from CLUSTER_FILES. */
@@ -103,6 +107,7 @@ export function parseClusterFacts(textOf: (path: string) => string | undefined):
     needed: usableState(NEEDED_STATE, textOf(NEEDED_STATE.path))?.neededGuests ?? [],
     listings: usableState(BACKUP_LISTINGS_STATE, textOf(BACKUP_LISTINGS_STATE.path))?.listings ?? [],
     backupCopies: usableState(BACKUP_COPIES_STATE, textOf(BACKUP_COPIES_STATE.path))?.backupCopies ?? [],
+    guestPower: usableState(RUNNING_STATE, textOf(RUNNING_STATE.path))?.guestPower ?? [],
     networkError: network ? undefined : stateError(NETWORK_STATE, textOf(NETWORK_FILE)),
   };
 }

@@ -41,6 +41,7 @@ const INCIDENTAL = new Set([
   "observers",
   "nodeLans",
   "listings",
+  "guestPower",
   "replicas",
   "covered",
   "trouble",

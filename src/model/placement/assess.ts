@@ -3,7 +3,7 @@
  * or vouches for a guest asks here. It is pure: the facts come from ../guests/cluster-facts.ts and node-facts.ts.
  */
 
-import { byBootOrder, type GuestSetup, haServiceId, isMeantToRun } from "../../pve/guests/guest.ts";
+import { byBootOrder, type GuestSetup, haServiceId } from "../../pve/guests/guest.ts";
 import { isRecoveredByHa, nodeAffinityOf, preferredNodes } from "../../pve/ha/rules.ts";
 import { hasListedReplicas, hasPoolFor } from "../disks/probed.ts";
 import { propertiesOn } from "../disks/properties.ts";
@@ -23,6 +23,7 @@ import { checkVolumes } from "./checks/volumes.ts";
 import { memoryNeedOf } from "./memory.ts";
 import type { NodeFacts } from "./node-facts.ts";
 import { failsOverOnlyByName } from "./routers.ts";
+import { failsOverUnasked } from "./selection.ts";
 
 export function assessGuest(
   cluster: ClusterFacts,
@@ -186,7 +187,8 @@ export function placeGuests(
   const left: Left[] = [];
   const servers = cluster.storages.flatMap((storage) => servingGuests(backingOf(cluster, storage)));
   const restarted = new Map(options.restarted);
-  const startsUnnamed = (guest: GuestSetup) => isMeantToRun(guest) && !failsOverOnlyByName(cluster, guest);
+  const startsUnnamed = (guest: GuestSetup) =>
+    failsOverUnasked(cluster, guest) && !failsOverOnlyByName(cluster, guest);
   const first = (guest: GuestSetup) => (startsUnnamed(guest) ? 1 + Number(servers.includes(guest.id)) : 0);
   const free = ({ hardware }: NodeFacts) => hardware?.freeBytes ?? 0;
   for (const guest of guests.toSorted((a, b) => first(b) - first(a) || byBootOrder(a, b))) {
@@ -217,7 +219,7 @@ export function placeGuests(
       ...best.remarks,
     ];
     nodes = nodes.map((node) => (node.name === best.node ? withGuest(node, guest) : node));
-    if (isMeantToRun(guest)) restarted.set(guest.id, best);
+    if (failsOverUnasked(cluster, guest)) restarted.set(guest.id, best);
     placed.push({ ...best, guest, remarks });
   }
   return { placed: placed.sort((a, b) => byBootOrder(a.guest, b.guest)), left };

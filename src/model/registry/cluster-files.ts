@@ -17,6 +17,7 @@ import { QDEVICE_STATE } from "../records/qdevice.ts";
 import { REPLICAS_STATE } from "../records/replicas.ts";
 import { RESTORES_STATE } from "../records/restores.ts";
 import { ROUTERS_STATE } from "../records/routers.ts";
+import { RUNNING_STATE } from "../records/running.ts";
 import { TESTS_STATE } from "../records/scheduled-tests.ts";
 import { SECRETS_STATE, SETTINGS_STATE } from "../records/settings.ts";
 import { SNIPPETS_STATE } from "../records/snippets.ts";
@@ -180,6 +181,15 @@ export const CLUSTER_WIDE_FILES: readonly Installed[] = [
     leave: "delete",
     undo: "delete",
     state: NEEDED_STATE,
+    isShareable: true,
+  },
+  {
+    names: ["/etc/pve/tailmox-running.json"],
+    purpose: 'Which guests without "Start at boot" are running, so that a failover starts them',
+    createdBy: "`tailmox-config.service`, if there is such a guest",
+    leave: "delete",
+    undo: "delete",
+    state: RUNNING_STATE,
     isShareable: true,
   },
   {

@@ -10,6 +10,7 @@ import { formatCards } from "../../../model/guests/reach.ts";
 import { assessOnNodes, type Left, placeGuests } from "../../../model/placement/assess.ts";
 import { formatAdjustments } from "../../../model/placement/assessment.ts";
 import { failsOverOnlyByName, isRouter } from "../../../model/placement/routers.ts";
+import { failsOverUnasked, mayHaveRun } from "../../../model/placement/selection.ts";
 import { readFailovers } from "../../../model/records/failover-file.ts";
 import {
   dueStart,
@@ -41,18 +42,23 @@ import { formatSkippedRouter } from "./second-start.ts";
 /** The guests that the user wants to fail over from `node`, which may be a site. */
 export interface Selection extends Allowances {
   readonly node: string;
-  /** An empty list selects the guests that start at boot. */
+  /** An empty list selects the guests that were running or start at boot. */
   readonly guests: readonly string[];
   readonly all: boolean;
   /** The node that an earlier plan has chosen for each guest. */
   readonly targets?: ReadonlyMap<string, string>;
 }
 
+interface Skipped extends GuestSetup {
+  /** Its node has not recorded whether it was running. */
+  readonly mayHaveRun: boolean;
+}
+
 export interface Candidates {
   readonly placed: readonly Planned[];
   /** The selected guests that cannot start on any node. */
   readonly left: readonly Left[];
-  readonly unchosen: readonly GuestSetup[];
+  readonly unchosen: readonly Skipped[];
   /** The routers that stay because the user has not named them. */
   readonly routers?: readonly GuestSetup[];
   /** The guests that HA has moved or is going to move. tailmox only has to protect their unreplicated data. */
@@ -73,14 +79,20 @@ export async function guestsOn(config: ClusterConfig, node: string): Promise<Gue
   return guests.filter((guest) => !isSet(guest, "template") && !isClone(guest));
 }
 
-export function isChosen({ guests, all }: Selection, guest: GuestSetup): boolean {
+export function isChosen({ guests, all }: Selection, facts: ClusterFacts, guest: GuestSetup): boolean {
   if (guests.length > 0) return guests.includes(guest.id);
-  return all || isMeantToRun(guest);
+  return all || failsOverUnasked(facts, guest);
 }
 
 /** Returns the guests to mention as skipped. A user who names guests knows that the others stay. */
-export function skippedGuests(selection: Selection, guests: readonly GuestSetup[]): GuestSetup[] {
-  return selection.guests.length > 0 ? [] : guests.filter((guest) => !isChosen(selection, guest));
+export function skippedGuests(
+  selection: Selection,
+  facts: ClusterFacts,
+  guests: readonly GuestSetup[],
+): Skipped[] {
+  return guests
+    .filter((guest) => selection.guests.length === 0 && !isChosen(selection, facts, guest))
+    .map((guest) => ({ ...guest, mayHaveRun: mayHaveRun(facts, guest) }));
 }
 
 export function skippedRouters(
@@ -169,7 +181,7 @@ export async function findGuests(
     startsAsItIs(survey, guest, fixed.get(guest.id));
   const routers = skippedRouters(selection, survey.facts, stranded);
   const wanted = stranded.filter(
-    (guest) => isChosen(selection, guest) && !isLeftToHa(guest) && !routers.includes(guest),
+    (guest) => isChosen(selection, survey.facts, guest) && !isLeftToHa(guest) && !routers.includes(guest),
   );
   const avoided = nodes.filter((name) => !down.includes(name));
   const planned = await planStarts(cluster, remaining, survey, wanted, { ...selection, avoided }, fixed);
@@ -194,17 +206,22 @@ export async function findGuests(
     .filter(({ id, home }) => config.homes.get(id) === home)
     .map((guest) => ({ guest, from: guest.home, copiedMs: newestReplicaMs(survey, guest) }));
   return {
-    placed: placed.map((one) => ({ ...one, remarks: [...formatTakeover(one.guest, ha), ...one.remarks] })),
+    placed: placed.map((one) => ({
+      ...one,
+      changes: [...one.changes, ...startAtBoot(survey.facts, one.guest)],
+      remarks: [...formatTakeover(one.guest, ha), ...one.remarks],
+    })),
     left: [
       ...planned.left,
       ...needingOff,
       ...online.map((guest) => ({ guest, why: `its node ${guest.home} is online, and keeps it` })),
       ...stuck
-        .filter(({ guest, origins }) => origins.length > 1 && isChosen(selection, guest))
+        .filter(({ guest, origins }) => origins.length > 1 && isChosen(selection, survey.facts, guest))
         .map(withoutOrigin),
     ],
     unchosen: skippedGuests(
       selection,
+      survey.facts,
       stranded.filter((guest) => !ofHa.includes(guest)),
     ),
     routers,
@@ -212,6 +229,13 @@ export async function findGuests(
     owners: config.homes,
     earlier,
   };
+}
+
+/** Nobody may be there to start a guest again after a reboot of its new node. The failback restores the setting. */
+function startAtBoot(facts: ClusterFacts, guest: GuestSetup): Planned["changes"] {
+  return failsOverUnasked(facts, guest) && !isMeantToRun(guest)
+    ? [{ key: "onboot", value: "1", why: "it has to outlast a reboot of the node that has taken it over" }]
+    : [];
 }
 
 /** A node would be cut off without its router, and a restore ends as soon as it sees the guest's node online. */
@@ -275,6 +299,9 @@ export function formatCandidates({
   const warn = ({ title }: GuestSetup, lines: readonly string[]) =>
     lines.map((line) => `!! ${title}: ${line}`);
   const from = (ms: number | undefined) => (ms === undefined ? "and needs no replica" : `from ${age(ms)}`);
+  const atBoot = placed.flatMap(({ guest, changes }) =>
+    changes.some(({ key }) => key === "onboot") ? guest.id : [],
+  );
   return [
     ...placed.flatMap(
       ({ guest, node: target, copiedMs: ms, restore, point, adjustments, cards, remarks, unknowns }) => [
@@ -295,11 +322,15 @@ export function formatCandidates({
       ]),
     ...left.map(({ guest, why }) => `!! ${guest.title} cannot start: ${why}`),
     ...routers.map(formatSkippedRouter),
-    ...(unchosen.length === 0
-      ? []
-      : [
-          `Skipped because "Start at boot" is off: ${formatGuests(unchosen.map(({ id }) => id))}. ` +
-            "Add --all, or name the guests that you need.",
-        ]),
+    ...(atBoot.length > 0
+      ? [`Until the failback, "Start at boot" is on for ${formatGuests(atBoot)}, to outlast a reboot.`]
+      : []),
+    ...[...Map.groupBy(unchosen, (guest) => guest.mayHaveRun)].map(([isUnknown, guests]) => {
+      const named = formatGuests(guests.map(({ id }) => id));
+      const skipped = isUnknown
+        ? `!! Skipped because "Start at boot" is off, and it is not known what was running: ${named}`
+        : `Skipped, since not running and not set to start at boot: ${named}`;
+      return `${skipped}. Add --all, or name the guests that you need.`;
+    }),
   ];
 }

@@ -5,6 +5,8 @@ import type { Cluster } from "../../../model/cluster.ts";
 import { driver } from "../../../model/disks/disks.ts";
 import type { ReplicaFacts, ReplicaReader } from "../../../model/disks/replicas.ts";
 import { replicatedGuest } from "../../../model/disks/replicated-guest.ts";
+import { readClusterFacts } from "../../../model/guests/cluster-facts.ts";
+import { failsOverUnasked } from "../../../model/placement/selection.ts";
 import { leftOutDisks, planProtection } from "../../../model/protection-plan/plan.ts";
 import { describeObstacles, MAY_HANG } from "../../../model/protection-plan/wording.ts";
 import { PLANNED_ABSENCE_FILE, parsePlannedAbsence } from "../../../model/records/planned-absence.ts";
@@ -27,7 +29,7 @@ import {
   wouldGetFull,
 } from "../../../model/storages/space.ts";
 import { isSet } from "../../../pve/guests/config.ts";
-import { byBootOrder, isMeantToRun } from "../../../pve/guests/guest.ts";
+import { byBootOrder } from "../../../pve/guests/guest.ts";
 import { datasetsIn } from "../../../pve/guests/storage.ts";
 import type { PveNode } from "../../../pve/nodes.ts";
 import { findJob, isSameReplica, kindOfJob } from "../../../pve/replication/jobs.ts";
@@ -53,9 +55,11 @@ export async function placeReplicas(
   targets = new Map<string, Target>(),
 ): Promise<Placement> {
   const wanted = survey.guests.filter(isWanted);
-  const first = ({ guest, missed }: Surveyed) => 2 * Math.sign(missed.length) + Number(isMeantToRun(guest));
+  const facts = wanted.length > 1 && (await readClusterFacts(cluster.here));
+  const first = ({ guest, missed }: Surveyed) =>
+    2 * Math.sign(missed.length) + Number(facts && failsOverUnasked(facts, guest));
   const placer = new Placer(cluster, view, survey, targets);
-  // If there is not room for all, those that were protected come first, and then those that start at boot.
+  // If there is not room for all, those that were protected come first, and then those that a failover starts.
   for (const one of wanted.sort((a, b) => first(b) - first(a) || byBootOrder(a.guest, b.guest)))
     await placer.place(one);
   return placer;
