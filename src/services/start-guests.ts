@@ -1,13 +1,14 @@
 /**
  * tailmox-start-guests.service starts the covered guests of a node that boots without quorum, in their start order.
  *
- * 1. The guests that the node needs for its connection start at once, after those that their order puts first.
- *    If such a start fails, it is repeated.
- * 2. The others wait briefly, because only a start with quorum applies pending changes and is sure of the guest's node.
+ * 1. The guests that the node needs for its connection start at once. If such a start fails, it is repeated.
+ * 2. The others wait for contact with the other nodes (src/guests/no-quorum/internet.ts), and briefly for quorum, because
+ *    only a start with quorum applies pending changes and is sure of the guest's node.
  * 3. As soon as there is quorum, Proxmox's `pve-guests` takes over. It leaves running guests alone.
  * 4. `pve-guests` gives up if quorum is lost again, so this watches until it has ended, and starts what it has left.
  *
- * Before all that, the node of a primary site waits for internet (src/guests/no-quorum/internet.ts).
+ * A node that has quorum without that contact waits for it too, and holds `pve-guests` back meanwhile. If it lacks
+ * internet, this starts the guests that it needs for its connection, whether they are covered or not.
  *
  * Whatever the owner has put before `pve-guests`, or has done to keep it from running, also holds here
  * (src/guests/no-quorum/boot-order.ts).
@@ -18,10 +19,10 @@ import {
   QUORUM_WAIT_MS,
   readPreparations,
   readProxmoxStart,
-  urgentGuests,
+  readUrgent,
 } from "../guests/no-quorum/boot-order.ts";
 import { unfitError } from "../guests/no-quorum/fit.ts";
-import { awaitInternet } from "../guests/no-quorum/internet.ts";
+import { awaitInternet, readInternetWait } from "../guests/no-quorum/internet.ts";
 import {
   askNodes,
   type NodeView,
@@ -38,12 +39,12 @@ import { unix } from "../host/unix-text.ts";
 import type { Cluster } from "../model/cluster.ts";
 import { isCovered } from "../model/no-quorum/coverage.ts";
 import { allowGuests, whyModuleUnfit, withModule } from "../model/no-quorum/module.ts";
-import { GUESTS_UNIT, readNeeded } from "../model/records/no-quorum.ts";
+import { GUESTS_UNIT } from "../model/records/no-quorum.ts";
 import { START_WITHOUT_QUORUM } from "../model/settings/keys.ts";
 import { readSettings } from "../model/settings/settings.ts";
 import { hasCurrentFiles } from "../model/splits/current-files.ts";
-import { startupOf } from "../pve/guests/config.ts";
-import type { GuestSetup } from "../pve/guests/guest.ts";
+import { isSet, startupOf } from "../pve/guests/config.ts";
+import { byBootOrder, type GuestSetup } from "../pve/guests/guest.ts";
 import { order } from "../pve/guests/guests.ts";
 import { readGuestProcesses } from "../pve/guests/processes.ts";
 import { lacksQuorum, listRunning, readMembers } from "../pve/membership.ts";
@@ -64,6 +65,8 @@ const CHECKED_MS = 300_000;
 interface Turn {
   readonly guest: GuestSetup;
   readonly isUrgent: boolean;
+  /** It is not covered, and has a turn only because Proxmox would start it if it were not held back. */
+  readonly needsQuorum: boolean;
   isStarting?: boolean;
   failures: number;
   notBeforeMs: number;
@@ -76,7 +79,11 @@ interface Boot {
   readonly turns: Set<Turn>;
   /** The lines that the journal has already. */
   readonly said: Set<string>;
+  /** The wait for contact with the other nodes. */
+  contact: "awaited" | "offline" | "over";
   isListed?: true;
+  /** `pve-guests` is released as soon as the wait for contact is over. */
+  isReleaseDue?: true;
   isReleased?: true;
   hadQuorum?: true;
   hasLostQuorum?: true;
@@ -91,16 +98,16 @@ export async function startAtBoot(cluster: Cluster): Promise<void> {
   // systemd restarts a pve-cluster that failed at first.
   await waitFor(60_000, 500, async () => (await readMembers(here)) !== undefined);
   const beganMs = clock.monotonic();
-  // A fault in this wait must not keep the guests off.
-  await awaitInternet(cluster).catch((error: unknown) => console.error(reasonOf(error)));
   const boot: Boot = {
     cluster,
     beganMs,
     turns: new Set(),
     said: new Set(),
+    contact: "awaited",
     waitingSinceMs: beganMs,
     checkedUntilMs: 0,
   };
+  const contact = awaitContact(boot);
   let failures = 0;
   try {
     while (!boot.isListed || boot.turns.size > 0) {
@@ -114,7 +121,25 @@ export async function startAtBoot(cluster: Cluster): Promise<void> {
     await releaseProxmox(boot);
   } finally {
     boot.witnesses?.close();
+    await contact;
   }
+}
+
+/** Runs beside the starts, because the contact may depend on one of them. A fault in it must not keep the guests off. */
+async function awaitContact(boot: Boot): Promise<void> {
+  const { cluster } = boot;
+  const report = (error: unknown) => console.error(reasonOf(error));
+  const noteOffline = () => {
+    boot.contact = "offline";
+  };
+  try {
+    const wait = await readInternetWait(cluster.here, await readSettings(cluster.here));
+    if (wait) await awaitInternet(cluster, wait, noteOffline);
+  } catch (error) {
+    report(error);
+  }
+  boot.contact = "over";
+  if (boot.isReleaseDue) await releaseProxmox(boot).catch(report);
 }
 
 /** Starts the next batch of guests, or waits a moment. */
@@ -123,13 +148,15 @@ async function advance(boot: Boot): Promise<void> {
   const { here } = cluster;
   if (!boot.isListed) return listTurns(boot);
   await dropRunning(boot);
-  if (await hasQuorum(here)) return followProxmox(boot);
+  const isOver = boot.contact === "over";
+  for (const turn of turns) if (isOver && turn.needsQuorum) turns.delete(turn);
+  if (await hasQuorum(here)) return isOver ? followProxmox(boot) : startConnection(boot);
   if (boot.hadQuorum) boot.hasLostQuorum = true;
   if (clock.monotonic() - boot.beganMs > RELEASE_MS) await releaseProxmox(boot);
   boot.witnesses ??= await watchNodes(cluster);
   const { views, hasAskedAll } = boot.witnesses;
-  const hasWaited = clock.monotonic() - boot.waitingSinceMs >= QUORUM_WAIT_MS;
-  const batch = nextBatch([...turns].filter(({ isUrgent }) => isUrgent || hasWaited));
+  const hasWaited = isOver && clock.monotonic() - boot.waitingSinceMs >= QUORUM_WAIT_MS;
+  const batch = nextBatch([...turns].filter((turn) => !turn.needsQuorum && (turn.isUrgent || hasWaited)));
   if (batch.length === 0) return clock.sleep(500);
   if (await awaitsUnits(boot, batch)) return clock.sleep(2_000);
   // This comes second, because a required unit may just have failed.
@@ -145,12 +172,29 @@ async function advance(boot: Boot): Promise<void> {
 
 async function listTurns(boot: Boot): Promise<void> {
   const { here } = boot.cluster;
-  const guests = await readCovered(boot.cluster);
-  const urgent = urgentGuests(guests, await readNeeded(here));
+  const covered = await readCovered(boot.cluster);
+  const onBoot = await readOnBoot(boot.cluster);
+  const urgent = await readUrgent(boot.cluster, covered);
+  const isCoveredId = ({ id }: GuestSetup) => covered.some((one) => one.id === id);
+  const uncovered = (await readUrgent(boot.cluster, onBoot)).filter((guest) => !isCoveredId(guest));
+  const first = [...urgent, ...uncovered].sort(byBootOrder);
   const notBeforeMs = boot.beganMs + (await readBootDelayMs(here));
-  for (const guest of new Set([...urgent, ...guests]))
-    boot.turns.add({ guest, isUrgent: urgent.includes(guest), failures: 0, notBeforeMs });
+  for (const guest of new Set([...first, ...covered])) {
+    const [isUrgent, needsQuorum] = [first.includes(guest), uncovered.includes(guest)];
+    boot.turns.add({ guest, isUrgent, needsQuorum, failures: 0, notBeforeMs });
+  }
   boot.isListed = true;
+}
+
+/** With quorum but without contact, only the guests on which that contact depends start. */
+async function startConnection(boot: Boot): Promise<void> {
+  const { cluster, turns } = boot;
+  const batch = nextBatch([...turns].filter(({ isUrgent }) => isUrgent));
+  if (boot.contact !== "offline" || batch.length === 0) return clock.sleep(500);
+  if (await awaitsUnits(boot, batch)) return clock.sleep(2_000);
+  if ((await readProxmoxStart(cluster.here)) === "off") return startNone(boot);
+  const views = await askNodes(cluster);
+  await mapPerNode(batch, (turn) => takeTurn(boot, turn, views, true));
 }
 
 /** With quorum, it starts only what `pve-guests` has left off after a loss of quorum, or what it was retrying. */
@@ -198,16 +242,17 @@ async function prepareModule(boot: Boot): Promise<void> {
   if (unfit) throw unfitError(here.name, unfit);
   await allowGuests(
     here,
-    [...boot.turns].map(({ guest }) => guest),
+    [...boot.turns].flatMap(({ guest, needsQuorum }) => (needsQuorum ? [] : guest)),
   );
   boot.checkedUntilMs = clock.monotonic() + CHECKED_MS;
 }
 
-async function takeTurn(boot: Boot, turn: Turn, views: Iterable<NodeView>): Promise<void> {
+/** `isPlain` starts the guest as Proxmox would, without the module. */
+async function takeTurn(boot: Boot, turn: Turn, views: Iterable<NodeView>, isPlain = false): Promise<void> {
   const { here } = boot.cluster;
   const hadQuorum = await hasQuorum(here);
   try {
-    await startOne(boot, turn, views);
+    await startOne(boot, turn, views, isPlain);
     boot.turns.delete(turn);
   } catch (error) {
     turn.isStarting = false;
@@ -219,7 +264,7 @@ async function takeTurn(boot: Boot, turn: Turn, views: Iterable<NodeView>): Prom
   }
 }
 
-async function startOne(boot: Boot, turn: Turn, views: Iterable<NodeView>): Promise<void> {
+async function startOne(boot: Boot, turn: Turn, views: Iterable<NodeView>, isPlain: boolean): Promise<void> {
   const { cluster, turns } = boot;
   const { here } = cluster;
   const { id, title } = turn.guest;
@@ -227,12 +272,15 @@ async function startOne(boot: Boot, turn: Turn, views: Iterable<NodeView>): Prom
   if (!turns.has(turn)) return;
   turn.isStarting = true;
   // /etc/pve also catches up with nodes that are too few for quorum.
-  const [guest] = await readCovered(cluster, [id]);
+  const [guest] = await (isPlain ? readOnBoot : readCovered)(cluster, [id]);
   const why = guest ? await whyNotNow(here, guest, views) : "its configuration has changed or moved";
-  if (!guest || why) return console.error(`${title} is not started without quorum, because ${why}`);
+  if (!guest || why)
+    return console.error(`${title} is not started without ${isPlain ? "contact" : "quorum"}, because ${why}`);
   await because(
-    `${here.name} lacked quorum during its boot, and the setting start-without-quorum covers it`,
-    () => order(here, withModule(guest, "start")),
+    isPlain
+      ? `it has "Start at boot", and ${here.name} needs it to reach the other nodes`
+      : `${here.name} lacked quorum during its boot, and the setting start-without-quorum covers it`,
+    () => order(here, isPlain ? [guest.tool, "start", id] : withModule(guest, "start")),
   );
   if (!(await waitFor(10_000, 500, async () => (await listRunning(here)).includes(id))))
     throw new Error(`${guest.tool} reported success, but it is not running`);
@@ -287,6 +335,10 @@ async function readCovered({ here, guests }: Cluster, ids?: readonly string[]): 
   return (await guests.list(here.name, ids)).filter((guest) => isCovered(mode, guest));
 }
 
+async function readOnBoot({ here, guests }: Cluster, ids?: readonly string[]): Promise<GuestSetup[]> {
+  return (await guests.list(here.name, ids)).filter((guest) => isSet(guest, "onboot"));
+}
+
 async function readBootDelayMs(here: Reader): Promise<number> {
   const config = (await here.text(`/etc/pve/nodes/${here.name}/config`)) ?? "";
   return 1_000 * Number(unix(/^startall-onboot-delay:\s*(\d{1,4})/m).exec(config)?.[1] ?? 0);
@@ -294,7 +346,8 @@ async function readBootDelayMs(here: Reader): Promise<number> {
 
 async function releaseProxmox(boot: Boot): Promise<void> {
   const { here } = boot.cluster;
-  if (boot.isReleased) return;
+  boot.isReleaseDue = true;
+  if (boot.isReleased || boot.contact !== "over") return;
   await here.change({ what: "leave the remaining guests to pve-guests.service", undo: "nothing" }, (writer) =>
     runOrThrow(writer, ["systemd-notify", "--ready"], commandFailed(here)),
   );

@@ -29,6 +29,8 @@ describeLab("tailmox respects what the owner has told systemd", () => {
     await sh(`qm create 100 ${STARTABLE} --onboot 1 --startup order=1,up=30
       qm create 101 ${STARTABLE} --onboot 1`);
     await succeeds(lab, "pve1", "config set start-without-quorum all");
+    // The simulator plays the wait for internet, which takes five minutes.
+    await succeeds(lab, "pve1", "config set wait-for-internet off");
   });
   afterAll(() => lab.close());
 

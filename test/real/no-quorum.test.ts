@@ -41,6 +41,8 @@ describeLab("a node starts its guests without quorum", () => {
     expect(await succeeds(lab, "pve2", "config set start-without-quorum all")).toContain(
       "runs at both sites",
     );
+    // The simulator plays the wait for internet, which takes five minutes.
+    await succeeds(lab, "pve1", "config set wait-for-internet off");
     await failPower();
 
     ordinaryS = await boot();

@@ -69,6 +69,8 @@ describeLab("two nodes with real ZFS and a QDevice survive the loss of one node"
 
   test("the QDevice keeps the remaining node quorate after a power failure", async () => {
     await succeeds(lab, "pve1", "config set start-without-quorum all");
+    // The simulator plays the wait for internet, which takes five minutes.
+    await succeeds(lab, "pve1", "config set wait-for-internet off");
     // An ordinary start would write this pending change to /etc/pve.
     await lab.sh("pve1", "qm start 100 && qm set 100 --memory 48 && sync /var/lib/pve-cluster/config.db*");
     unreplicated = await fillVolume(lab, "pve1", DISK);

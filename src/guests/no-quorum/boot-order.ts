@@ -5,10 +5,14 @@
 
 import type { Reader } from "../../host/host.ts";
 import { commandFailed, runOrThrow } from "../../host/run.ts";
+import { usableState } from "../../host/state-file.ts";
 import { unix } from "../../host/unix-text.ts";
-import { GUESTS_UNIT, START_UNIT } from "../../model/records/no-quorum.ts";
+import type { Cluster } from "../../model/cluster.ts";
+import { BACKUP_COPIES_STATE } from "../../model/records/backup-copies.ts";
+import { GUESTS_UNIT, readNeeded, START_UNIT } from "../../model/records/no-quorum.ts";
 import { startupOf } from "../../pve/guests/config.ts";
 import type { GuestSetup } from "../../pve/guests/guest.ts";
+import { jobsOf } from "../../pve/replication/jobs.ts";
 import { BOOT_UNIT } from "../network/unit.ts";
 
 const COROSYNC = "corosync.service";
@@ -92,10 +96,22 @@ async function readUnits(here: Reader, names: readonly string[]): Promise<Unit[]
 
 export const QUORUM_WAIT_MS = 45_000;
 
-/** The guests that start without waiting for quorum. `guests` are in start order. */
-export function urgentGuests(guests: readonly GuestSetup[], needed: readonly string[]): GuestSetup[] {
+/**
+ * The guests that start without waiting: those that the node needs for its connection, and those that the start order
+ * puts before them, unless another node has a copy from which it may have started them. `guests` are in start order.
+ */
+export async function readUrgent(
+  { here, config }: Cluster,
+  guests: readonly GuestSetup[],
+): Promise<GuestSetup[]> {
+  const needed = await readNeeded(here);
   const last = guests.findLast(({ id }) => needed.includes(id));
+  if (!last) return [];
+  const [files, copies] = await Promise.all([config(), here.text(BACKUP_COPIES_STATE.path)]);
+  const backedUp = usableState(BACKUP_COPIES_STATE, copies)?.backupCopies ?? [];
+  const copied = new Set([...jobsOf(files), ...backedUp].map(({ guest }) => guest));
   return guests.filter(
-    (guest) => needed.includes(guest.id) || (last && startupOf(guest).order < startupOf(last).order),
+    (guest) =>
+      needed.includes(guest.id) || (startupOf(guest).order < startupOf(last).order && !copied.has(guest.id)),
   );
 }

@@ -1,73 +1,81 @@
 /**
- * The node of a primary site has quorum alone, and learns of a failover only from the other node. After a power failure it
- * boots faster than its router, and corosync's drop-in waits only about 70 s. While the node has no internet, this holds
- * its guests back for longer. It does not delay corosync, so the web interface works meanwhile, and can start any guest.
+ * A node learns of a failover only from the other nodes. After a power failure it boots faster than its router, so while
+ * it has no internet, this holds its guests back, whether it has quorum or not. It does not delay corosync, so the owner
+ * can start any guest meanwhile.
  */
 
 import { reasonOf } from "../../errors.ts";
-import { timeSpan } from "../../format.ts";
+import { listed, timeSpan } from "../../format.ts";
 import { clock } from "../../host/clock.ts";
 import type { Reader } from "../../host/host.ts";
-import { waitFor } from "../../host/run.ts";
 import type { Cluster } from "../../model/cluster.ts";
-import { internetWaitMs } from "../../model/no-quorum/internet-wait.ts";
+import { type InternetWait, internetWaitOf } from "../../model/no-quorum/internet-wait.ts";
 import { stopGuestsAtShutdown } from "../../model/no-quorum/module.ts";
-import { readNeeded } from "../../model/records/no-quorum.ts";
-import { readSettings, type Settings } from "../../model/settings/settings.ts";
+import type { Settings } from "../../model/settings/settings.ts";
 import { hasCurrentFiles } from "../../model/splits/current-files.ts";
-import { linkAddress, parseCorosyncConf } from "../../pve/corosync/conf.ts";
 import { LOCAL_CONF } from "../../pve/corosync/files.ts";
-import { primaryOf } from "../../pve/quorum.ts";
+import { readMembers } from "../../pve/membership.ts";
 import { readConnection } from "../../tailnet/cli/tailnet.ts";
 import { QUORUM_WAIT_MS } from "./boot-order.ts";
 
 /** As in corosync's drop-in, the time for a node that is running to join, and for its changes to arrive. */
 const CATCH_UP_MS = 100_000;
+/** tailscaled is still starting at first. */
 const USUAL_MS = 30_000;
+const GIVING_UP = "the guests start as this node's /etc/pve has them";
 
-/** How long this node waits for internet at boot, and the other node. Returns undefined if it does not wait. */
-export async function readInternetWait(here: Reader, settings: Settings) {
-  const waitMs = internetWaitMs(settings);
-  const conf = parseCorosyncConf((await here.text(LOCAL_CONF)) ?? "");
-  const other = conf?.nodes.find(({ name }) => name !== here.name);
-  if (waitMs === 0 || !conf || !other || primaryOf(conf.nodes, conf.qdevice)?.name !== here.name)
-    return undefined;
-  // Such a node would wait for its own guest.
-  if ((await readNeeded(here)).length > 0) return undefined;
-  return { waitMs, peer: other.name, address: linkAddress(other) };
+/** Returns undefined if this node does not wait. */
+export async function readInternetWait(here: Reader, settings: Settings): Promise<InternetWait | undefined> {
+  return internetWaitOf(here.name, (await here.text(LOCAL_CONF)) ?? "", settings);
 }
 
-export async function awaitInternet(cluster: Cluster): Promise<void> {
+/** Calls `onOffline` once, when it is clear that the node lacks internet. */
+export async function awaitInternet(
+  cluster: Cluster,
+  { waitMs, peers }: InternetWait,
+  onOffline: () => void,
+): Promise<void> {
   const { here } = cluster;
-  const wait = await readInternetWait(here, await readSettings(here));
-  if (!wait) return;
-  const { waitMs, peer, address } = wait;
-  // Without the control server, a node that has just booted cannot find the other one.
-  const readTailnet = async () => {
-    const status = (await readConnection(here))?.status;
-    return status?.self.online ? status : undefined;
-  };
-  const isConnected = async () => (await cluster.isOnline(peer)) || (await readTailnet()) !== undefined;
-  // tailscaled is still starting at first.
-  if (!(await waitFor(Math.min(waitMs, USUAL_MS), 1_000, isConnected))) {
-    console.error(
-      `the guests wait up to ${timeSpan(waitMs)} for internet, because ${peer} may have taken them over`,
-    );
-    await stopGuestsAtShutdown(here).catch((error: unknown) => console.error(reasonOf(error)));
-    if (!(await waitFor(waitMs - USUAL_MS, 2_000, isConnected)))
-      return console.error("there is still no internet: the guests start as this node's /etc/pve has them");
-  }
-  const connectedMs = clock.monotonic();
+  const names = listed(peers.map(({ name }) => name));
+  const beganMs = clock.monotonic();
+  let connectedMs: number | undefined;
+  let hasSaid = false;
   for (;;) {
-    const hasJoined = await cluster.isOnline(peer);
-    if (hasJoined && (await hasCurrentFiles(cluster)))
-      return console.error(`/etc/pve has the changes of ${peer}`);
-    const isRunning =
-      hasJoined || (await readTailnet())?.peers.some((one) => one.address === address && one.online);
-    if (clock.monotonic() - connectedMs >= (isRunning ? CATCH_UP_MS : QUORUM_WAIT_MS))
-      return console.error(
-        `no longer waiting for ${peer}: the guests start as this node's /etc/pve has them`,
+    // One failed read must not end the wait.
+    const contact = await readContact(cluster, peers).catch((): Contact => "offline");
+    const nowMs = clock.monotonic();
+    if (contact === "current") return console.error("/etc/pve has the changes of the other nodes");
+    connectedMs = contact === "offline" ? undefined : (connectedMs ?? nowMs);
+    if (connectedMs !== undefined) {
+      if (nowMs - connectedMs >= (contact === "expected" ? CATCH_UP_MS : QUORUM_WAIT_MS))
+        return console.error(`no longer waiting for ${names}: ${GIVING_UP}`);
+    } else if (nowMs - beganMs >= waitMs) return console.error(`there is still no internet: ${GIVING_UP}`);
+    else if (!hasSaid && nowMs - beganMs >= USUAL_MS) {
+      hasSaid = true;
+      console.error(
+        `the guests wait up to ${timeSpan(waitMs)} for internet, because ${names} may have taken them over`,
       );
+      await stopGuestsAtShutdown(here).catch((error: unknown) => console.error(reasonOf(error)));
+      onOffline();
+    }
     await clock.sleep(1_000);
   }
+}
+
+/** "expected" means that a peer is running, and its changes have yet to arrive. */
+type Contact = "offline" | "connected" | "expected" | "current";
+
+async function readContact(cluster: Cluster, peers: InternetWait["peers"]): Promise<Contact> {
+  const members = await readMembers(cluster.here);
+  const missing = peers.filter(({ name }) => !members?.nodes.get(name)?.online);
+  const hasJoined = missing.length < peers.length;
+  if (hasJoined && members?.cluster?.quorate)
+    return (await hasCurrentFiles(cluster)) ? "current" : "expected";
+  // Without the control server, a node that has just booted cannot find the others.
+  const status = (await readConnection(cluster.here))?.status;
+  if (!status?.self.online) return hasJoined ? "connected" : "offline";
+  const isRunning = status.peers.some(
+    (one) => one.online && missing.some(({ address }) => address === one.address),
+  );
+  return isRunning ? "expected" : "connected";
 }

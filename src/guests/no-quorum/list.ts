@@ -3,13 +3,13 @@ import type { Cluster } from "../../model/cluster.ts";
 import { isCovered, whyLocked, whyNotCovered } from "../../model/no-quorum/coverage.ts";
 import { whyModuleUnfit } from "../../model/no-quorum/module.ts";
 import { isStartUnitEnabled, readUnitObstacles } from "../../model/no-quorum/unit.ts";
-import { readNeeded, START_UNIT } from "../../model/records/no-quorum.ts";
+import { START_UNIT } from "../../model/records/no-quorum.ts";
 import { START_WITHOUT_QUORUM, type StartMode } from "../../model/settings/keys.ts";
 import { readSettings } from "../../model/settings/settings.ts";
 import { isSet } from "../../pve/guests/config.ts";
 import { readGuestProcesses } from "../../pve/guests/processes.ts";
 import { lacksQuorum } from "../../pve/membership.ts";
-import { QUORUM_WAIT_MS, urgentGuests } from "./boot-order.ts";
+import { QUORUM_WAIT_MS, readUrgent } from "./boot-order.ts";
 
 /** The result of `tailmox guest --json`. */
 interface GuestList {
@@ -28,18 +28,18 @@ interface GuestList {
 }
 
 /** It asks no other node, so it answers at once during an outage. */
-export async function listGuests({ here, guests }: Cluster): Promise<GuestList> {
-  const [all, processes, settings, needed, [switchedOff]] = await Promise.all([
+export async function listGuests(cluster: Cluster): Promise<GuestList> {
+  const { here, guests } = cluster;
+  const [all, processes, settings, [switchedOff]] = await Promise.all([
     guests.list(here.name),
     readGuestProcesses(here),
     readSettings(here),
-    readNeeded(here),
     readUnitObstacles(here),
   ]);
   const mode = settings.get(START_WITHOUT_QUORUM) ?? "off";
   const covered = all.filter((guest) => isCovered(mode, guest));
   const isReady = covered.length > 0 && (await isStartUnitEnabled(here)) && !(await whyModuleUnfit(here));
-  const urgent = urgentGuests(covered, needed);
+  const urgent = await readUrgent(cluster, covered);
   return {
     node: here.name,
     hasQuorum: !(await lacksQuorum(here)),
@@ -73,6 +73,8 @@ export function guestLines({ node, hasQuorum, startWithoutQuorum, guests }: Gues
   ]);
   const stopped = hasQuorum ? [] : guests.filter(({ isRunning }) => !isRunning);
   const hints = [
+    guests.some(({ starts }) => starts === "after a wait") &&
+      "Without internet, the guests that wait do so for as long as the setting wait-for-internet says.",
     stopped.some(({ reason }) => !reason) && `What happened at this boot: journalctl -b -u ${START_UNIT}`,
     stopped.length > 0 && "To start a guest now: tailmox guest start VMID",
     hasQuorum && startWithoutQuorum === "off" && "Next: tailmox config set start-without-quorum all",

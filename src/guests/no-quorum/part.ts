@@ -28,7 +28,7 @@ export const startPart: Part = {
     const allowing = async (guests: readonly GuestSetup[]) =>
       (await allowsExactly(here, guests)) ? [] : [allow(guests)];
     if (mode === "off") {
-      // The same unit makes a primary site wait for internet.
+      // The same unit makes a node that can have quorum without the other sites wait for internet.
       const waits = (await readInternetWait(here, settings)) !== undefined;
       if (waits && !(await hasCurrentStartUnit(here))) return { steps: [INSTALL] };
       const mustRemove = !waits && settings.texts.has(START_WITHOUT_QUORUM.key) && (await hasStartUnit(here));
@@ -69,7 +69,7 @@ export const startPart: Part = {
           lines.push(`On ${node}, ${guest.title} still waits for quorum, because ${obstacle.why}.`);
       }
     }
-    return mode === "off" ? lines : [...lines, MAY_RUN_TWICE];
+    return mode === "off" ? lines : [...lines, describeInternetWait(settings), MAY_RUN_TWICE];
   },
 };
 

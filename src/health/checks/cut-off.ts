@@ -4,8 +4,7 @@ import { endpointOf, inTailnetRange } from "../../ip.ts";
 import { asRemoved, type InspectedCluster, type InspectedNode } from "../../model/inspection/inspected.ts";
 import { isStarting } from "../../model/inspection/node-facts.ts";
 import { inspectedSiteOf, inspectedSites } from "../../model/inspection/sites.ts";
-import { inspectedPrimary } from "../../model/inspection/votes.ts";
-import { internetWaitMs } from "../../model/no-quorum/internet-wait.ts";
+import { internetWaitOf } from "../../model/no-quorum/internet-wait.ts";
 import { shutdownCommands } from "../../model/removed-node.ts";
 import { ENABLE_TUN, lockedOutWarning, SIGN_HOST } from "../../tailnet/cli/fit.ts";
 import { AFTER_HEADSCALE_LOGOUT, ownLoginServer } from "../../tailnet/cli/login.ts";
@@ -109,8 +108,8 @@ function noInternet(facts: InspectedCluster): Finding[] {
           ? `${name} has just booted, and has not reached Tailscale's control server yet; it may have no internet connection`
           : `${name} cannot reach Tailscale's control server or any other site, so it probably has no internet connection`,
         why: node.quorum?.quorate
-          ? `Nodes at other sites may still be running. ${describeQuorate(node, facts)}`
-          : "Nodes at other sites may still be running. Without quorum, /etc/pve is read-only and Proxmox starts no guest. To start this node's own guests, use tailmox guest.",
+          ? `Nodes at other sites may still be running. ${describeQuorate(node)}`
+          : `Nodes at other sites may still be running. Without quorum, /etc/pve is read-only and Proxmox starts no guest. ${describeWait(node)}To start this node's own guests, use tailmox guest.`,
         fix:
           `${wait}check the router, the default route and DNS of ${name}; it reconnects by itself. ` +
           "If its internet connection works, the control server or the other site is down; see tailmox help troubleshooting" +
@@ -121,13 +120,17 @@ function noInternet(facts: InspectedCluster): Finding[] {
   });
 }
 
-function describeQuorate(
-  { name, settings, upMs = Infinity }: InspectedNode,
-  facts: InspectedCluster,
-): string {
-  const waitMs = settings && inspectedPrimary(facts) === name ? internetWaitMs(settings) : 0;
+function describeWait({ name, conf = "", settings, upMs = Infinity }: InspectedNode): string {
+  const waitMs = (settings && internetWaitOf(name, conf, settings)?.waitMs) ?? 0;
   return upMs < waitMs
-    ? `The guests of ${name} may stay off until ${timeSpan(waitMs)} after its boot, in case they were failed over. If they were not, you can start them in Proxmox now.`
+    ? `The guests of ${name} may stay off until ${timeSpan(waitMs)} after its boot, in case they were failed over. `
+    : "";
+}
+
+function describeQuorate(node: InspectedNode): string {
+  const wait = describeWait(node);
+  return wait
+    ? `${wait}If they were not, you can start them in Proxmox now.`
     : "This node has quorum without them, so a guest that was failed over from it may run at both sites until they meet.";
 }
 

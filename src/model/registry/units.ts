@@ -42,8 +42,9 @@ export const PERMANENT_UNITS: readonly Units[] = [
     sources: ["src/services/start-guests.ts"],
     part: "start-without-quorum",
     purpose:
-      "[Starts the chosen guests](../howto/quorum.md#start-guests-without-quorum) if the node boots without quorum, and makes a primary site wait for internet. The tags `tailmox-start-without-quorum` and `tailmox-wait-for-quorum` include and exclude a guest.",
-    createdBy: "The setting `start-without-quorum`, on all nodes, and `wait-for-internet` on a primary",
+      "[Starts the chosen guests](../howto/quorum.md#start-guests-without-quorum) if the node boots without quorum, and makes them wait for internet first. The tags `tailmox-start-without-quorum` and `tailmox-wait-for-quorum` include and exclude a guest.",
+    createdBy:
+      "The setting `start-without-quorum`, on all nodes, and `wait-for-internet` on a node that can have quorum without the other sites",
     removedBy: "Setting both to `off`",
     leave: "step",
     undo: "step",

@@ -65,7 +65,7 @@ export const DEFAULT_INTERNET_WAIT_MS = 300_000;
 export const WAIT_FOR_INTERNET: Setting<number> = {
   key: "wait-for-internet",
   meaning:
-    "How long the node of a primary site keeps its guests off when it boots without internet, because they may have been failed over: up to 1h, or off.",
+    "How long a node keeps its guests off when it boots without internet, because they may have been failed over: up to 1h, or off.",
   byDefault: "5m",
   schema: z
     .string()

@@ -8,8 +8,8 @@ import { hasDisks, type Invariants } from "./invariants.ts";
 import { settingOn } from "./step-invariants.ts";
 
 const START_WITHIN_MS = 60_000;
-/** A primary first waits for internet, and then for the other node. */
-const PRIMARY_WAITS_MS = 400_000;
+/** A node first waits for internet, and then for the other nodes. */
+const CONTACT_WAIT_MS = 400_000;
 /** How old a node's knowledge of what the others know may be. */
 const NEWS_MS = 16_000;
 
@@ -45,7 +45,8 @@ const bootRecord = () => ({
  * What must hold for starts without quorum. It reads the configurations itself, so that it shares no fault with tailmox.
  *
  * 1. An isolated boot does not change the node's database.
- * 2. A covered guest runs within a minute, plus the start delays and the time that slow starts take.
+ * 2. A router runs within a minute, and any other covered guest after the wait for contact, plus the start delays and the
+ *    time that slow starts take.
  * 3. No guest starts that HA manages, that has shared storage or a lock, that was not chosen, or that a reachable node
  *    knows to have moved.
  * 4. Only a failover excuses a second instance, and only until the sites meet (instances.ts).
@@ -154,8 +155,9 @@ export class BootInvariants {
       0,
     );
     const othersMs = 1_000 * delaysS + (this.ids.length - 1) * this.sim.slowStartMs;
-    const primaryMs = node.db.votesOf([node.name]) === 2 ? PRIMARY_WAITS_MS : 0;
-    if (this.sim.clock.monotonic() - quorateMs <= START_WITHIN_MS + othersMs + primaryMs) return;
+    const isRouter = this.sim.routers.get(node.site.id)?.guest === id;
+    const contactMs = isRouter ? 0 : CONTACT_WAIT_MS;
+    if (this.sim.clock.monotonic() - quorateMs <= START_WITHIN_MS + othersMs + contactMs) return;
     if (why) this.seen.add(why);
     else this.violation ??= `the covered guest ${id} has not started on ${node.name}`;
   }

@@ -96,7 +96,7 @@ test("a router and the guests before it start at once, and after the wait if the
     await sim.partition();
     sim.node("pve1").write(NEEDED_STATE.path, "{");
     sim.node("pve1").sync();
-    await bootIsolated(sim, "pve1");
+    await bootIsolated(sim, "pve1", 320_000);
     expect(running(sim)).toEqual(["100", "101", "102"]);
   }));
 
@@ -141,7 +141,7 @@ test("a node that answers over SSH prevents the start of a guest that has moved"
     sim.node("pve2").write(path("pve2"), text);
     await bootIsolated(sim, "pve1", 25_000);
     sim.node("pve1").stillConnects = "out";
-    await sim.wait(35_000);
+    await sim.wait(90_000);
     expect(running(sim)).toEqual(["101"]);
   }));
 

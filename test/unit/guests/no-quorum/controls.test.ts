@@ -95,12 +95,12 @@ test.each([
 test("neither a router that the owner has shut down nor an ordinary guest is tried again", () =>
   withGuests(async (sim) => {
     sim.interceptors.push((line) => (/qm start/.test(line) ? { exitCode: 1, stderr: "busy" } : undefined));
-    await bootIsolated(sim, "pve1", 100_000);
+    await bootIsolated(sim, "pve1", 360_000);
     sim.interceptors.pop();
     sim.node("pve1").running.set("100", []);
     await sim.wait(5_000);
     sim.node("pve1").running.delete("100");
-    await sim.wait(200_000);
+    await sim.wait(400_000);
     expect(running(sim)).toEqual([]);
   }));
 

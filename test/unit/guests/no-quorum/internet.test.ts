@@ -6,6 +6,7 @@ import { START_UNIT } from "../../../../src/model/records/no-quorum.ts";
 import { type StartMode, WAIT_FOR_INTERNET } from "../../../../src/model/settings/keys.ts";
 import { changeSettings } from "../../../../src/settings/change.ts";
 import { cutInternet, setStartMode } from "../../../sim/isolated-boot.ts";
+import { OFFLINE_ISLAND } from "../../../sim/programs/linux.ts";
 import { shutDownGuests } from "../../../sim/programs/no-quorum.ts";
 import { addRouter } from "../../../sim/programs/routers.ts";
 import { type Simulator, simulate } from "../../../sim/simulator.ts";
@@ -119,12 +120,59 @@ it("a guest that the owner starts during the wait shuts down with the node", asy
   expect([sim.runningOn("100"), sim.logged(/killed uncleanly/)]).toEqual([["pve1"], []]);
 });
 
-test("the other node does not wait for internet", () =>
+it("a primary starts only its router before it has contact, whatever the start order", async (sim) => {
+  await sim.addGuest("102", { replicas: ["pve2"], config: "startup: order=1\n" });
+  await addRouter(sim, "101", { config: "startup: order=2\n" });
+  await sim.applySettings();
+  sim.node("pve1").sync();
+  await sim.crash("pve1");
+  await sim.run("pve2", failover({ acceptRisks: ["alone"], guests: ["100", "102"] }));
+  await bootWithoutInternet(sim);
+  await sim.wait(240_000);
+  expect([...sim.node("pve1").running.keys()]).toEqual(["101"]);
+  await cutInternet(sim);
+  await sim.wait(120_000);
+  expect(["100", "101", "102"].map((id) => sim.runningOn(id))).toEqual([["pve2"], ["pve1"], ["pve2"]]);
+});
+
+test("the other node, whose router is slow, does not start a guest that was failed over", () =>
+  simulate(HOME, async (sim) => {
+    await sim.addGuest("200", { on: "pve2", replicas: ["pve1"] });
+    await sim.addGuest("201", { on: "pve2" });
+    await setStartMode(sim, "all");
+    await sim.crash("pve2");
+    await sim.run("pve1", failover({ node: "pve2", guests: ["200"] }));
+    await bootWithoutInternet(sim, "pve2");
+    await sim.wait(240_000);
+    expect([...sim.node("pve2").running.keys()]).toEqual([]);
+    await cutInternet(sim);
+    expect(await secondsUntilRunning(sim, "201")).toBeLessThan(40);
+    expect(sim.runningOn("200")).toEqual(["pve1"]);
+  }));
+
+test("without internet, the other node starts its guests after five minutes", () =>
   simulate(HOME, async (sim) => {
     await sim.addGuest("200", { on: "pve2" });
     await setStartMode(sim, "all");
     await bootWithoutInternet(sim, "pve2");
-    expect(await secondsUntilRunning(sim, "200")).toBeLessThan(60);
+    expect(await secondsUntilRunning(sim, "200")).toBeWithin(300, 320);
+  }));
+
+test("a site that has the majority waits too, and the other site needs no unit", () =>
+  simulate({ namedSites: { home: ["pve1", "pve2"], parents: ["pve3"] } }, async (sim) => {
+    await sim.addGuest("100", { replicas: ["pve3"] });
+    await setStartMode(sim, "off");
+    expect(sim.nodes.map((node) => node.has(`/etc/systemd/system/${START_UNIT}`))).toEqual([
+      true,
+      true,
+      false,
+    ]);
+    const home = [sim.node("pve1"), sim.node("pve2")];
+    for (const node of home) node.crash();
+    for (const node of home) node.island = OFFLINE_ISLAND;
+    sim.networkChanged();
+    for (const node of home) node.boot();
+    expect(await secondsUntilRunning(sim, "100")).toBeWithin(300, 320);
   }));
 
 test("the plan for a primary site names the wait, and only that node gets the unit", () =>

@@ -46,10 +46,11 @@ const owner = (accepts: boolean): Ask => ({
   typedYes: async () => false,
 });
 
+/** The timer has yet to record the router, so it starts only after the wait for internet. */
 async function losePower(sim: Simulator): Promise<void> {
   await sim.crash("pve2");
   await sim.boot("pve2");
-  await sim.wait(180_000);
+  await sim.wait(420_000);
 }
 
 scenario("--yes switches nothing on, and the old flag still accepts a router", async (sim) => {
