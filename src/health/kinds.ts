@@ -60,7 +60,7 @@ export function leavesUnprotected(id: string): boolean {
 
 const ECHOES: Readonly<Record<string, readonly string[]>> = {
   "restore-point-failed": ["replication"],
-  "restore-point-space": ["pool-low", "pool-full", "thin-pool-low", "thin-pool-full"],
+  "restore-point-space": ["pool-low", "pool-full", "thin-pool-low", "thin-pool-full", "thin-pool-threshold"],
 };
 
 /** The kinds whose alert makes one of this kind superfluous. */

@@ -93,6 +93,7 @@ const READING: (readonly string[])[] = [
   ["ip", "-json", "route", "show"],
   ["ip", "-json", "rule", "show"],
   ["journalctl", "--no-pager"],
+  ["lvmconfig", "--typeconfig", "full"],
   ["lvs"],
   ["nft", "-json", "list", "table", "bridge", "tailmox_learn"],
   ["nft", "list", "tables"],

@@ -127,7 +127,7 @@ export function createLv(node: SimNode, path: string, options: LvOptions = {}): 
     lv: { ...newState(node, path), ...state },
   };
   assertWorks(node, volume.lv.pool);
-  if (isFull(node, volume.lv.pool))
+  if (isFull(node, volume.lv.pool) || isRefused(node, volume.lv.pool))
     throw new Exit(
       `  Cannot create new thin volume, free space in thin pool ${volume.lv.pool} reached threshold.`,
       5,
@@ -206,6 +206,28 @@ export function usageOf(node: SimNode, path = DEFAULT_POOL) {
 
 export function isFull(node: SimNode, path: string): boolean {
   return node.thinPools.has(path) && Object.values(usageOf(node, path)).includes(1);
+}
+
+/** The nodes on which a command runs with `--config activation/thin_pool_autoextend_threshold=100`. */
+export const overridingThreshold = new WeakSet<SimNode>();
+
+/** A file below this folder, named GROUP/POOL, has the name of the pool's metadata profile. */
+export const ATTACHED_PROFILES = "/etc/lvm/attached-profiles";
+
+export function thresholdIn(node: SimNode, profile: string | undefined): number {
+  const files = [`/etc/lvm/profile/${profile}.profile`, "/etc/lvm/lvmlocal.conf", "/etc/lvm/lvm.conf"];
+  const text = files.map((path) => node.read(path) ?? "").join("\n");
+  return Number(/^[^#\n]*thin_pool_autoextend_threshold\s*=\s*(\d+)/m.exec(text)?.[1] ?? 100);
+}
+
+/** See docs/dev/facts/lvm-thin.md#refused-volumes. */
+function isRefused(node: SimNode, path: string): boolean {
+  const pool = node.thinPools.get(path);
+  if (!pool) return false;
+  const { data, metadata } = usageOf(node, path);
+  if (metadata >= 1 - Math.min(0.25, 2 ** 22 / pool.metadataBytes)) return true;
+  const percent = thresholdIn(node, node.read(`${ATTACHED_PROFILES}/${path}`));
+  return !overridingThreshold.has(node) && 100 * Math.max(data, metadata) > percent;
 }
 
 /** Adds or deletes other data until these shares of the pool are in use. It stays so after a reboot. */

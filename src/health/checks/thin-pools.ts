@@ -8,6 +8,7 @@ import type { PoolWatch, WatchedPool } from "../../model/records/thin-pools.ts";
 import { percentOf } from "../../model/space/limits.ts";
 import type { Trend } from "../../model/space/trend.ts";
 import { COUNT_LIMITS, describeCount, renewalAdvice } from "../../storage/thin/counters.ts";
+import { THRESHOLD_SETTING, thresholdAdvice } from "../../storage/thin/thresholds.ts";
 import type { Finding } from "../finding.ts";
 import { growthOf } from "./growth.ts";
 
@@ -21,6 +22,7 @@ export function thinPoolFindings({ members }: InspectedCluster): Finding[] {
       [
         ...faults(name, pool),
         ...space(name, pool, trends?.thinPools.get(pool.id)),
+        ...beyondThreshold(name, pool),
         ...givenUp(name, pool),
         ...worn(name, pool),
       ].map((one): Finding => ({ ...one, subjects: [`pool:${pool.id}`] })),
@@ -78,6 +80,23 @@ function space(node: string, pool: WatchedPool, trend: Trend | undefined): Findi
         : `the metadata of the thin pool ${id} on ${node} is ${metadataPercent} % full`,
       why: [...(isData ? growthOf(id, trend) : []), GIVE_UP_NOTE].join(" "),
       fix: `free up space on ${node}. To see what uses it, run there: tailmox doctor --space; lvs. If vgs shows free space, you can enlarge the pool: ${enlarge}`,
+    },
+  ];
+}
+
+/** The restore points have given way by then, unless that would not have been enough. */
+function beyondThreshold(node: string, pool: WatchedPool): Finding[] {
+  const { id, threshold, dataPercent = 0, metadataPercent = 0 } = pool;
+  if (!threshold || Math.max(dataPercent, metadataPercent) < threshold.percent) return [];
+  const part = dataPercent < threshold.percent ? "the metadata of " : "";
+  return [
+    {
+      id: "thin-pool-threshold",
+      level: "danger",
+      members: [node],
+      what: `${part}the thin pool ${id} on ${node} has reached LVM's ${THRESHOLD_SETTING} of ${threshold.percent} %`,
+      why: "Proxmox can create no disk or snapshot in it, and restore no backup, and tailmox adds no restore point. Syncs and failovers from replicas still work.",
+      fix: `free up space on ${node} (tailmox doctor --space shows what uses it), or, ${thresholdAdvice(node, threshold.profile)}`,
     },
   ];
 }

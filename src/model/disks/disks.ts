@@ -58,6 +58,7 @@ const routed: Driver = {
     return sets.map((_, index) => found.reduce((sum, bytes) => sum + (bytes[index] ?? 0), 0));
   },
 
+  create: (node, volume, bytes) => driverOf(volume).create(node, volume, bytes),
   clone: (node, content, ...rest) => driverOf(content.volume).clone(node, content, ...rest),
   isCloned: (node, volume) => driverOf(volume).isCloned(node, volume),
   rename: (node, from, to) => driverOf(from).rename(node, from, to),
@@ -149,8 +150,6 @@ const routed: Driver = {
 export const driver = {
   ...routed,
   ...onlyOnZfs,
-  /** Makes an empty volume on ZFS. */
-  create: (node: PveNode, volume: string, bytes: number) => node.zfs.createVolume(volume, bytes),
   /** Runs a job to its end. Throws E_COPY_FAILED, or E_COPY_ROOM if a move does not fit into a thin pool. */
   sync: ({ replication }: Cluster, source: Host, job: string, why?: "for a move") =>
     replication.run(source, job, why),

@@ -45,6 +45,8 @@ export interface Driver {
 
   /** Makes a writable volume with that content. Returns false if the content is gone. */
   clone(node: PveNode, content: Copy, volume: string, isContainer?: boolean): Promise<boolean>;
+  /** Makes an empty volume. */
+  create(node: PveNode, volume: string, bytes: number): Promise<void>;
   /** Whether `clone` has made this disk of a guest. The volume itself records that, where Proxmox offers no way to write. */
   isCloned(node: PveNode, volume: string): Promise<boolean>;
   /** Changes nothing unless `from` exists and `to` does not. */

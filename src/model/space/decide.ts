@@ -3,11 +3,13 @@
  * replica, and then history. The drivers only measure, list and delete. docs/dev/decisions.md#space has the reasons.
  */
 
-import { type Capacity, type Level, LIMITS, LIST_LIMITS, roomBefore } from "./limits.ts";
+import { type Capacity, type Level, LIMITS, LIST_LIMITS, roomBefore, THRESHOLD_MARGINS } from "./limits.ts";
 
 export interface Pool extends Capacity {
-  /** The used share of a thin pool's metadata. */
+  /** The used share of as much of a thin pool's metadata as LVM lets new volumes use. */
   readonly metadata?: number | undefined;
+  /** The share of the data or the metadata beyond which the owner's settings make LVM refuse Proxmox a new volume. */
+  readonly threshold?: number | undefined;
   /** The used share of LVM's list of volumes, and the share that one volume takes. */
   readonly list?: { readonly used: number; readonly perVolume: number } | undefined;
 }
@@ -39,6 +41,8 @@ type Rank = Exclude<Holding["kind"], "point"> | "spare" | "recent";
 interface Rule {
   readonly level: Level;
   readonly list?: number;
+  /** How far it stays below the pool's threshold. Other claims pass that, as tailmox's own LVM commands can. */
+  readonly margin?: number;
   readonly displaces: readonly Rank[];
   /** The newest points of the claim's own guest count as spare. */
   readonly replacesOwn?: boolean;
@@ -46,15 +50,25 @@ interface Rule {
 
 const POINTS = ["spare", "recent"] as const;
 
+const HISTORY = { level: "history", list: LIST_LIMITS.history, margin: THRESHOLD_MARGINS.history } as const;
+
 const RULES = {
   /** The upkeep of every pool. */
-  history: { level: "history", list: LIST_LIMITS.history, displaces: ["spare"] },
+  history: { ...HISTORY, displaces: ["spare"] },
+  /** Proxmox's next disk or snapshot. Unlike the upkeep, it takes no points from a pool that stays too full without them. */
+  proxmox: { level: "exhausted", margin: THRESHOLD_MARGINS.last, displaces: POINTS },
   /** The upkeep of a pool in which guests run, in two steps. */
   guests: { level: "sync", displaces: POINTS },
   emergency: { level: "guests", displaces: ["transfer", ...POINTS, "kept", "disputed", "base", "replica"] },
   /** A point that the upkeep would delete at once is not worth sending. */
-  "old point": { level: "history", list: LIST_LIMITS.history, displaces: [] },
-  "new point": { level: "unusual", list: LIST_LIMITS.point, displaces: ["spare"], replacesOwn: true },
+  "old point": { ...HISTORY, displaces: [] },
+  "new point": {
+    level: "unusual",
+    list: LIST_LIMITS.point,
+    margin: THRESHOLD_MARGINS.point,
+    displaces: ["spare"],
+    replacesOwn: true,
+  },
   /** A first sync stops early in LVM's list, so that the replicas that exist can go on. */
   replica: { level: "sync", list: LIST_LIMITS.replica, displaces: POINTS },
   sync: { level: "sync", list: LIST_LIMITS.sync, displaces: [...POINTS, "kept"] },
@@ -88,6 +102,8 @@ export interface Shortage {
   readonly of: "data" | "metadata" | "list";
   readonly level: Level;
   readonly missingBytes: number;
+  /** The claim ends at the pool's threshold before it reaches `level`. */
+  readonly isOfThreshold?: true;
 }
 
 export type Decision<T extends Holding> =
@@ -121,8 +137,16 @@ export function decideSpace<T extends Holding>(
 
 /** What keeps a claim from fitting into the pool as it is. */
 export function shortageOf(pool: Pool, { purpose, bytes = 0, volumes = 0 }: Claim): Shortage | undefined {
-  const { level, list }: Rule = RULES[purpose];
+  const { level, list, margin }: Rule = RULES[purpose];
   const missingBytes = bytes - roomBefore(pool, level);
+  if (margin !== undefined && pool.threshold !== undefined) {
+    const share = pool.threshold - margin;
+    const beyond = bytes - pool.freeBytes + Math.round((1 - share) * pool.totalBytes);
+    if (beyond > Math.max(0, missingBytes))
+      return { of: "data", level, missingBytes: beyond, isOfThreshold: true };
+    if (missingBytes <= 0 && (pool.metadata ?? 0) >= share)
+      return { of: "metadata", level, missingBytes: 0, isOfThreshold: true };
+  }
   if (missingBytes > 0) return { of: "data", level, missingBytes };
   if ((pool.metadata ?? 0) >= LIMITS[level]) return { of: "metadata", level, missingBytes: 0 };
   const isListed = !pool.list || !list || pool.list.used + volumes * pool.list.perVolume <= list;
@@ -132,6 +156,11 @@ export function shortageOf(pool: Pool, { purpose, bytes = 0, volumes = 0 }: Clai
 /** How much a claim may take before anything has to give way. */
 export function roomFor(pool: Capacity, purpose: Purpose): number {
   return roomBefore(pool, RULES[purpose].level);
+}
+
+/** Whether the decision depends on the pool's threshold, which is not worth reading otherwise. */
+export function heedsThreshold(purpose: Purpose): boolean {
+  return "margin" in RULES[purpose];
 }
 
 /** Whether the claim is for more than history, so that even a guest's newest points give way to it. */

@@ -28,6 +28,12 @@ const LARGEST_BYTES = { usually: 5e12, exhausted: 100e9 };
 /** The used shares of the area in which LVM lists a volume group's volumes. The rest is left to Proxmox and to a failover. */
 export const LIST_LIMITS = { history: 0.6, point: 0.65, replica: 0.7, sync: 0.8 } as const;
 
+/**
+ * How far restore points stay below a thin pool's autoextend threshold, beyond which Proxmox can create neither a disk nor
+ * a snapshot. Older points give way first, then none is added, and then all give way.
+ */
+export const THRESHOLD_MARGINS = { history: 0.05, point: 0.02, last: 0.01 } as const;
+
 export interface Capacity {
   readonly freeBytes: number;
   readonly totalBytes: number;

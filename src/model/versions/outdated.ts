@@ -219,12 +219,13 @@ export function adjustSections(
 
 /**
  * Proxmox does not replicate a cloud-init drive. It creates a missing one at the start, but only after it has waited 300 s
- * for its device (docs/dev/facts/proxmox.md#cloud-init-drives). On LVM-thin it does not wait.
+ * for its device (docs/dev/facts/proxmox.md#cloud-init-drives). On LVM-thin it does not wait, but LVM may refuse it the
+ * volume (docs/dev/facts/lvm-thin.md#refused-volumes).
  */
 export function absentCloudInitDrives(guest: GuestConfig, { storages, datasets }: Replicas): string[] {
   return volumesOf({ settings: nextSettings(guest) })
     .flatMap((volume) => (isCloudInit(volume) && datasetIn(storages, volume.volid)) || [])
-    .filter((name) => !isThin(name) && !datasets.has(name));
+    .filter((name) => !datasets.has(name));
 }
 
 export async function createCloudInitDrives(node: PveNode, guest: GuestConfig, replicas: Replicas) {

@@ -8,6 +8,7 @@ import { END_USERS, thinFailure } from "./programs.ts";
 
 export interface PoolStatus extends LvName {
   readonly sizeBytes: number;
+  readonly metadataBytes: number;
   /** It changes whenever a volume is created or removed. */
   readonly transactionId: string;
   /** The used shares, from 0 to 1. A pool that has failed has none. */
@@ -34,6 +35,7 @@ export async function readPoolStatus(host: Reader): Promise<PoolStatus[]> {
       vg,
       name,
       sizeBytes: 512 * Number(sectors),
+      metadataBytes: 4_096 * Number(metadata?.split("/")[1] ?? 0),
       transactionId,
       used,
       isReserved: root !== "-",

@@ -2,6 +2,7 @@ import { basename, dirname } from "node:path/posix";
 import { parseArgs } from "node:util";
 import { THIN_JOBS_FILE } from "../../../src/pve/files/job-files.ts";
 import {
+  ATTACHED_PROFILES,
   assertClosed,
   bytesOnlyInLvs,
   createLv,
@@ -10,10 +11,12 @@ import {
   type Lv,
   lvOn,
   lvsOn,
+  overridingThreshold,
   removeLv,
   renameLv,
   snapshotLv,
   thinPoolOn,
+  thresholdIn,
   usageOf,
 } from "../thin-pools.ts";
 import { bytesIn, type Call, Exit, type Program, type SimNode } from "../world.ts";
@@ -46,7 +49,18 @@ const roundedUp = (bytes = "") => Math.ceil(Number.parseInt(bytes, 10) / EXTENT_
 export const plainLvs = (node: SimNode) => node.find(PLAIN).map((path) => path.slice(PLAIN.length + 1));
 const PLAIN = "/etc/lvm/plain";
 
-function lvcreate({ node, args }: Call): string {
+const OVERRIDE = "--config=activation/thin_pool_autoextend_threshold=100";
+
+function lvcreate(call: Call): string {
+  const { node, args } = call;
+  if (args[0] === OVERRIDE) {
+    overridingThreshold.add(node);
+    try {
+      return lvcreate({ ...call, args: args.slice(1) });
+    } finally {
+      overridingThreshold.delete(node);
+    }
+  }
   if (args.includes("95%FREE")) {
     if ([...node.thinPools.keys()].some((path) => dirname(path) === args.at(-1)))
       throw new Exit("  Calculated size of logical volume is 0 extents.", 5);
@@ -136,6 +150,10 @@ const knownLines = new WeakMap<Lv, { readonly facts: readonly unknown[]; readonl
 export const listings = new WeakMap<SimNode, number[]>();
 
 function lvs({ node, args }: Call): string | undefined {
+  if (args.at(-1) === "lv_full_name,lv_profile,vg_profile")
+    return [...node.thinPools.keys()]
+      .map((path) => `  ${path} ${node.read(`${ATTACHED_PROFILES}/${path}`) ?? ""}\n`)
+      .join("");
   if (!args.includes("--separator")) return undefined;
   const [separator, fields = ""] = ["--separator", "-o"].map((name) => args[args.indexOf(name) + 1]);
   const format = (path: string, own: Row) => {
@@ -197,9 +215,15 @@ function statusOf(node: SimNode, path: string): string {
 
 async function runLvm({ args, exec, sleep }: Call): Promise<string> {
   for (const command of args.join("\0").split("\0;\0")) {
-    await exec(command.split("\0")).catch((error: unknown) => {
-      throw error instanceof Exit ? new Exit(error.message) : error;
-    });
+    const [program = "", ...words] = command.split("\0");
+    await exec([program, ...words])
+      .catch((error: unknown) => {
+        if (!(error instanceof Exit && error.message.includes("reached threshold"))) throw error;
+        return exec([program, OVERRIDE, ...words]);
+      })
+      .catch((error: unknown) => {
+        throw error instanceof Exit ? new Exit(error.message) : error;
+      });
     await sleep(COMMAND_MS);
   }
   return "";
@@ -212,6 +236,8 @@ export const programs: Record<string, Program> = {
     if (!plainLvs(call.node).includes(path)) throw new Exit(`  Failed to find logical volume "${path}"`, 5);
     return `${path}\n`;
   },
+  lvmconfig: ({ node, args }) =>
+    `thin_pool_autoextend_threshold=${thresholdIn(node, args[2] === "--metadataprofile" ? args[3] : undefined)}\n`,
   "list-replicated-lvs.sh": (call) =>
     new RegExp(`(?:source|target) ${call.node.name}$`, "m").test(call.node.read(THIN_JOBS_FILE) ?? "")
       ? call.exec(["lvs", ...call.args])

@@ -4,7 +4,7 @@ import { findHindrance } from "../../../model/activity/read.ts";
 import type { Cluster } from "../../../model/cluster.ts";
 import { driver } from "../../../model/disks/disks.ts";
 import { replicatedVolumes } from "../../../model/disks/names.ts";
-import { planRoom } from "../../../model/disks/thin/room.ts";
+import { nearThreshold, planRoom } from "../../../model/disks/thin/room.ts";
 import { poolTitle, snapshotNeeds } from "../../../model/storages/space.ts";
 import type { GuestSetup } from "../../../pve/guests/guest.ts";
 import { jobsOf } from "../../../pve/replication/jobs.ts";
@@ -39,6 +39,7 @@ export async function lackOfSpace(
       guest: guest.id,
     })) {
       if (decision.verdict !== "wait") continue;
+      if (decision.shortage.isOfThreshold) return nearThreshold(guest.home, pool);
       return decision.shortage.of === "list"
         ? `the volume group ${pool.vg} on ${guest.home} has too many volumes and snapshots`
         : lacks(guest.home, { name: storage });

@@ -47,7 +47,7 @@ export async function makeRoomBeside(
 ): Promise<boolean> {
   // It is read after the claims, so that a transfer that has just ended is in one of them.
   const thin = await readThin(node);
-  if (hasRoom(thin, needs, { ...claim, claimed: await stillToArrive(thin, others) })) return true;
+  if (await hasRoom(node, thin, needs, { ...claim, claimed: await stillToArrive(thin, others) })) return true;
   const beside = { ...claim, claimed: await stillToArrive(thin, others, node) };
   const waits = async (one: RoomClaim) =>
     (await planRoom(node, needs, one)).some(({ decision }) => decision.verdict === "wait");

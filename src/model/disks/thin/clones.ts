@@ -8,6 +8,7 @@ import { unblockPoolsOf } from "../../../storage/thin/health.ts";
 import { type Lv, lvPath } from "../../../storage/thin/list.ts";
 import {
   clearMmp,
+  createLv,
   removeLvs,
   renameLv,
   setLvActive,
@@ -53,6 +54,13 @@ export async function cloneVolume(
   }
   if (isContainer && !made?.isOpen) await clearMmp(node, { vg: origin.vg, name });
   return true;
+}
+
+export async function createVolume(node: PveNode, volume: string, sizeBytes: number): Promise<void> {
+  const thin = await readThin(node);
+  if (thin.volumes.has(volume)) return;
+  const { vg, pool } = thin.placeOf(volume);
+  await createLv(node, { vg, name: pool }, { name: basename(volume), as: "disk", sizeBytes });
 }
 
 export function hasCloneMark(lv: Lv | undefined): boolean {

@@ -4,7 +4,14 @@ import type { PoolSpace } from "../../../storage/pool.ts";
 import { guestOfDisk, parseVolume } from "../../../storage/volume-names.ts";
 import type { Driver } from "../driver.ts";
 import type { ComparableVolume } from "../volume.ts";
-import { cloneVolume, deleteVolumes, isClonedVolume, mountVolume, renameVolume } from "./clones.ts";
+import {
+  cloneVolume,
+  createVolume,
+  deleteVolumes,
+  isClonedVolume,
+  mountVolume,
+  renameVolume,
+} from "./clones.ts";
 import { discardPresent, switchNeeds } from "./discard.ts";
 import { exchangeVolumes } from "./exchange.ts";
 import { thinFootprint } from "./footprint.ts";
@@ -46,6 +53,7 @@ export const thinDriver: Driver = {
   space: readSpace,
   footprint: thinFootprint,
   freed: freedOnThin,
+  create: createVolume,
   clone: cloneVolume,
   isCloned: isClonedVolume,
   rename: renameVolume,

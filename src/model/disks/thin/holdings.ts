@@ -8,6 +8,7 @@ import { clock } from "../../../host/clock.ts";
 import type { Reader } from "../../../host/host.ts";
 import { freedBy } from "../../../storage/thin/freed.ts";
 import type { Lv, LvName, ThinListing, ThinPool } from "../../../storage/thin/list.ts";
+import { ofUsableMetadata } from "../../../storage/thin/thresholds.ts";
 import { guestOfDisk, TEST_INFIX, vmidIn } from "../../../storage/volume-names.ts";
 import { type Holding, inGuestOrder, type Pool } from "../../space/decide.ts";
 import { isLinked } from "./history.ts";
@@ -33,7 +34,7 @@ export function asPool(pool: ThinPool, lvs: readonly Lv[] = []): Pool {
   return {
     totalBytes: pool.sizeBytes,
     freeBytes: pool.sizeBytes - usedIn(pool),
-    metadata: (pool.metadataPercent ?? 0) / 100,
+    metadata: ofUsableMetadata((pool.metadataPercent ?? 0) / 100, pool.metadataBytes),
     // The list also has a head and the plain volumes, which weigh most while there are few others.
     list: { used: pool.groupPercent / 100, perVolume: pool.groupPercent / 100 / Math.max(count, 100) },
   };

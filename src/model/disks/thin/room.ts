@@ -5,11 +5,22 @@ import { size } from "../../../format.ts";
 import { clock } from "../../../host/clock.ts";
 import type { Host, Reader } from "../../../host/host.ts";
 import { waitFor } from "../../../host/run.ts";
+import { usableState } from "../../../host/state-file.ts";
 import { routinely } from "../../../host/unattended.ts";
 import type { Section } from "../../../pve/files/section-file.ts";
 import { findLv, type Lv, listThin, lvPath, type ThinPool } from "../../../storage/thin/list.ts";
+import { THRESHOLD_SETTING, type Threshold, thresholdAdvice } from "../../../storage/thin/thresholds.ts";
 import { THIN_PREFIX } from "../../../storage/volume-names.ts";
-import { type Claim, type Decision, decideSpace, type Shortage, shortageOf } from "../../space/decide.ts";
+import { THIN_POOLS_STATE } from "../../records/thin-pools.ts";
+import {
+  type Claim,
+  type Decision,
+  decideSpace,
+  heedsThreshold,
+  type Pool,
+  type Shortage,
+  shortageOf,
+} from "../../space/decide.ts";
 import { percentOf, roomBefore } from "../../space/limits.ts";
 import { RoomError, type SpaceNeed } from "../../storages/space.ts";
 import { asPool, isIn, measureHoldings, pointsIn, type ThinHolding, usedIn } from "./holdings.ts";
@@ -31,6 +42,7 @@ interface Demand {
   readonly storage: string;
   readonly pool: ThinPool;
   readonly claim: Claim;
+  readonly threshold?: Threshold | undefined;
 }
 
 interface RoomPlan extends Demand {
@@ -46,13 +58,33 @@ function demandsOf(thin: ThinNode, needs: readonly SpaceNeed[], claim: RoomClaim
   });
 }
 
-function lacks(thin: ThinNode, { pool, claim }: Demand): Shortage | undefined {
-  return shortageOf(asPool(pool, [...thin.volumes.values()]), claim);
+/** The node's watch over its pools has read the thresholds, so that no restore point has to ask LVM. */
+async function withThresholds(node: Reader, demands: readonly Demand[]): Promise<readonly Demand[]> {
+  if (!demands.some(({ claim }) => heedsThreshold(claim.purpose))) return demands;
+  const watched = usableState(THIN_POOLS_STATE, await node.text(THIN_POOLS_STATE.path))?.thinPools ?? [];
+  return demands.map((one) => ({
+    ...one,
+    threshold: watched.find(({ id }) => id === lvPath(one.pool))?.threshold,
+  }));
 }
 
-/** Whether the needs fit without anything giving way. */
-export function hasRoom(thin: ThinNode, needs: readonly SpaceNeed[], claim: RoomClaim): boolean {
-  return demandsOf(thin, needs, claim).every((one) => one.pool.health === "ok" && !lacks(thin, one));
+function spaceOf({ pool, threshold }: Demand, lvs: readonly Lv[]): Pool {
+  return { ...asPool(pool, lvs), threshold: threshold && threshold.percent / 100 };
+}
+
+function lacks(thin: ThinNode, demand: Demand): Shortage | undefined {
+  return shortageOf(spaceOf(demand, [...thin.volumes.values()]), demand.claim);
+}
+
+/** Whether the needs fit without anything giving way. `thin` is what the node has. */
+export async function hasRoom(
+  node: Reader,
+  thin: ThinNode,
+  needs: readonly SpaceNeed[],
+  claim: RoomClaim,
+): Promise<boolean> {
+  const demands = await withThresholds(node, demandsOf(thin, needs, claim));
+  return demands.every((one) => one.pool.health === "ok" && !lacks(thin, one));
 }
 
 /** The decision for each pool of these volumes. It changes nothing. `known` is what the node has, if that has been read. */
@@ -63,14 +95,14 @@ export async function planRoom(
   known?: ThinNode,
 ): Promise<RoomPlan[]> {
   // What gives way may belong to any guest.
-  const isEnough = known && (known.onlyGuest === undefined || hasRoom(known, needs, claim));
+  const isEnough = known && (known.onlyGuest === undefined || (await hasRoom(node, known, needs, claim)));
   const thin = isEnough ? known : await readThin(node);
   const lvs = [...new Set(thin.volumes.values())];
   const plans: RoomPlan[] = [];
-  for (const demand of demandsOf(thin, needs, claim)) {
+  for (const demand of await withThresholds(node, demandsOf(thin, needs, claim))) {
     const { pool } = demand;
     const decide = (holdings: readonly ThinHolding[]) =>
-      decideSpace(asPool(pool, lvs), demand.claim, holdings, clock.now());
+      decideSpace(spaceOf(demand, lvs), demand.claim, holdings, clock.now());
     const shortage = lacks(thin, demand);
     const points = (shortage ? pointsIn(lvs) : [])
       .filter((one) => (shortage?.of === "list" ? one.lvs[0]?.vg === pool.vg : isIn(pool, one)))
@@ -118,7 +150,7 @@ export async function makeRoom(
     };
     const readShortage = async (wanted: Claim = own) => {
       const { pools, lvs } = await listThin(node);
-      return shortageOf(asPool(findLv(pools, plan.pool) ?? plan.pool, lvs), wanted);
+      return shortageOf(spaceOf({ ...plan, pool: findLv(pools, plan.pool) ?? plan.pool }, lvs), wanted);
     };
     for (const { lvs } of decision.first) {
       await routinely(`the thin pool ${lvPath(plan.pool)} needs the room for newer data`, () =>
@@ -132,12 +164,21 @@ export async function makeRoom(
   }
 }
 
-function noRoom(node: string, { storage, pool, claim }: Demand, shortage: Shortage | undefined): RoomError {
+function noRoom(
+  node: string,
+  { storage, pool, claim, threshold }: Demand,
+  shortage: Shortage | undefined,
+): RoomError {
   const place = { node, pool: storage, isOfList: shortage?.of === "list" };
   if (place.isOfList)
     return new RoomError(place, `the volume group ${pool.vg} on ${node} has too many volumes and snapshots`, {
       likely: `the area in which LVM lists them is ${Math.floor(pool.groupPercent)} % full, and Proxmox needs the rest`,
       fix: `delete snapshots or disks that you no longer need. To list them, run on ${node}: lvs ${pool.vg}`,
+    });
+  if (shortage?.isOfThreshold)
+    return new RoomError(place, nearThreshold(node, pool), {
+      likely: `Proxmox can create no disk or snapshot beyond ${threshold?.percent} %, so restore points stay below that`,
+      fix: `free up space on ${node}, or, ${thresholdAdvice(node, threshold?.profile)}`,
     });
   const amount = shortage?.missingBytes ? `, at least ${size(shortage.missingBytes)}` : "";
   return new RoomError(
@@ -148,6 +189,10 @@ function noRoom(node: string, { storage, pool, claim }: Demand, shortage: Shorta
       fix: `free up space on ${node}${amount}. To see what uses it, run there: tailmox doctor --space; lvs`,
     },
   );
+}
+
+export function nearThreshold(node: string, pool: ThinPool): string {
+  return `the thin pool ${lvPath(pool)} on ${node} is too close to LVM's ${THRESHOLD_SETTING}`;
 }
 
 function problemOf(pool: ThinPool, { bytes = 0 }: Claim, shortage: Shortage | undefined): string {

@@ -142,7 +142,7 @@ async function copyConfig(from: PveNode, to: PveNode, version: StoredVersion): P
 
 /** Finds out what the copies take, and for which purpose. */
 async function measure(ends: Ends, wanted: readonly Copy[], options: SendOptions) {
-  const { from, there } = ends;
+  const { from, to, there } = ends;
   let copies: (Copy & Measured)[] = [];
   for (const copy of wanted)
     copies.push(copy.input ? await measureWhole(from, copy) : await measureCopy(ends, copy));
@@ -150,7 +150,7 @@ async function measure(ends: Ends, wanted: readonly Copy[], options: SendOptions
   const guest = vmidIn(wanted[0]?.name ?? "");
   const given = options.purpose ?? "sync";
   // A sync must not wait as an unusual one on an estimate, which is the whole disk if its base is lost.
-  const fits = hasRoom(there, needsOf(), { purpose: options.purposeFor ? "unusual sync" : given });
+  const fits = await hasRoom(to, there, needsOf(), { purpose: options.purposeFor ? "unusual sync" : given });
   // A point is not worth reading its data twice.
   if (!fits && given !== "old point" && given !== "new point") {
     const rough = copies;
@@ -194,7 +194,7 @@ async function sendCopies(
     if (claims.length > 0 && (await makeRoomBeside(to, needs, claim, claimed))) return undefined;
     if (claims.length > 0 && onQueued) return "space";
     // A command does not wait. If both do not fit, the other's receiver stops at its limit, which is not higher.
-    if (claims.length > 0 || !hasRoom(there, needs, claim)) await makeRoom(to, needs, claim);
+    if (claims.length > 0 || !(await hasRoom(to, there, needs, claim))) await makeRoom(to, needs, claim);
     return undefined;
   };
   return withAdmission(request, async (grant) => {

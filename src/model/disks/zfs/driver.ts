@@ -35,6 +35,7 @@ export const zfsDriver: Driver = {
   space: readPools,
   footprint,
   freed: freedOnZfs,
+  create: (node, volume, bytes) => node.zfs.createVolume(volume, bytes),
   clone: cloneDataset,
   isCloned: isClonedDataset,
   rename: renameDataset,

@@ -1,5 +1,6 @@
 import { dirname } from "node:path/posix";
 import { lvPath } from "../../../storage/thin/list.ts";
+import { ofUsableMetadata } from "../../../storage/thin/thresholds.ts";
 import { isThin, withoutThin } from "../../../storage/volume-names.ts";
 import { thinFactsOf } from "../../disks/probed.ts";
 import { fillOf, percentOf } from "../../space/limits.ts";
@@ -39,7 +40,8 @@ function checkThinPool(context: Context, name: string): void {
   const { cluster, node } = context;
   const pool = thinFactsOf(cluster.storages, node)?.pools.get(name);
   if (!pool) return;
-  const { health, dataPercent = 0, metadataPercent = 0 } = pool;
+  const { health, dataPercent = 0 } = pool;
+  const metadataPercent = ofUsableMetadata(pool.metadataPercent ?? 0, pool.metadataBytes);
   const title = `the thin pool ${lvPath(pool)} on ${node.name}`;
   const percent = Math.floor(Math.max(dataPercent, metadataPercent));
   const isFull = health === "full" || percent >= 100;

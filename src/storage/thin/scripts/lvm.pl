@@ -28,17 +28,27 @@ sub run_lvm {
     }
 }
 
+# The owner's threshold for extending a pool must not end a sync or a failover, whose room tailmox has checked itself. LVM
+# refuses before it changes anything. The override is not the rule, because LVM would also pass it on to the kernel's
+# table of the pool (docs/dev/facts/lvm-thin.md#refused-volumes).
+sub lvm {
+    my @command = @_;
+    return if eval { run_shielded('backup/archive=0', @command); 1 };
+    die $@ if $@ !~ /^Cannot create new thin volume, .* reached threshold/m;
+    return run_shielded('backup/archive=0 activation/thin_pool_autoextend_threshold=100', @command);
+}
+
 # SIGKILL in the middle of an LVM command leaves a guest's disk suspended (docs/dev/facts/lvm-thin.md#killed-commands).
 # The command therefore shares no session, pipe or cgroup with this process, which may be killed at any time.
-sub lvm {
-    my ($program, @arguments) = @_;
+sub run_shielded {
+    my ($config, $program, @arguments) = @_;
     open(my $output, '+>', undef) or die "cannot create a temporary file: $!\n";
     my $pid = child(sub {
         POSIX::setsid();
         open(STDIN, '<', '/dev/null') && open(STDOUT, '>', '/dev/null') && open(STDERR, '>&', $output) or die "$!\n";
         if (open(my $score, '>', '/proc/self/oom_score_adj')) { syswrite($score, '-1000') }
         my @scope = (qw(systemd-run --quiet --collect --scope), "--description=tailmox: $program", '--');
-        become(-d '/run/systemd/system' ? @scope : (), $program, '--config', 'backup/archive=0', @arguments);
+        become(-d '/run/systemd/system' ? @scope : (), $program, '--config', $config, @arguments);
     });
     waitpid($pid, 0);
     return if $? == 0;

@@ -22,6 +22,21 @@ test("an LVM command has its own scope and outlives a SIGKILL of our process gro
   );
 });
 
+test.each([
+  ["Cannot create new thin volume, free space in thin pool pve/data reached threshold.", 0, 2],
+  ["Failed to update pool pve/data.", 1, 1],
+])("after '%s', the threshold is overridden only if it was the cause", async (message, status, attempts) => {
+  using pool = new FilePool();
+  pool.mock(
+    "lvcreate",
+    `case $2 in *autoextend_threshold=100) ;; *) echo "  ${message}" >&2; exit 5 ;; esac`,
+  );
+  expect((await run(pool.argv(RUN_LVM, "lvcreate", "one"))).exitCode).toBe(status);
+  expect(String(pool.read("log")).match(/^lvcreate --config backup\/archive=0 .*one$/gm)).toHaveLength(
+    attempts,
+  );
+});
+
 /** LVM has queued the creation of a volume. The kernel is at transaction 7, and has the thin ID 1. */
 function interrupted({
   name = basename(partialName("lvmthin:local-lvm/tmx_1")),

@@ -5,6 +5,7 @@ import { waitFor } from "../../../../host/run.ts";
 import { findSetup } from "../../../../pve/guests/guest.ts";
 import { findLv, type Lv, type LvName, listThin, lvPath } from "../../../../storage/thin/list.ts";
 import { endUsers, type PoolStatus } from "../../../../storage/thin/status.ts";
+import { ofUsableMetadata } from "../../../../storage/thin/thresholds.ts";
 import type { Cluster } from "../../../cluster.ts";
 import type { Pool } from "../../../space/decide.ts";
 import { presentHistory } from "../history.ts";
@@ -17,11 +18,11 @@ export function isOurs({ name }: Lv): boolean {
   return name.startsWith(VERSION_PREFIX) || name.startsWith(PARTIAL_PREFIX);
 }
 
-export function poolOfStatus({ sizeBytes, used }: PoolStatus): Pool {
+export function poolOfStatus({ sizeBytes, metadataBytes, used }: PoolStatus): Pool {
   return {
     totalBytes: sizeBytes,
     freeBytes: Math.round(sizeBytes * (1 - (used?.data ?? 0))),
-    metadata: used?.metadata,
+    metadata: used && ofUsableMetadata(used.metadata, metadataBytes),
   };
 }
 

@@ -5,6 +5,7 @@ import type { Host } from "../../../../host/host.ts";
 import { because, routinely } from "../../../../host/unattended.ts";
 import { type Lv, lvPath, type ThinPool } from "../../../../storage/thin/list.ts";
 import type { PoolStatus } from "../../../../storage/thin/status.ts";
+import type { Threshold } from "../../../../storage/thin/thresholds.ts";
 import { decideSpace, type Pool, shortageOf, without } from "../../../space/decide.ts";
 import { roomBefore } from "../../../space/limits.ts";
 import {
@@ -21,6 +22,8 @@ import { hasRunningGuest, poolOfStatus } from "./give-up.ts";
 
 /** Measuring reads all of a pool's metadata, so it is repeated only when the fill has changed by this share, or after this time. */
 const [NOTABLE_SHARE, STALE_MS] = [0.005, 6 * 3_600_000];
+
+const PROXMOX = ["proxmox"] as const;
 
 interface Measurement {
   readonly atMs: number;
@@ -49,11 +52,20 @@ export class HistoryKeeper {
   }
 
   /** Returns the share of the pool that is free or can be freed, if that has had to be measured. `lvs` may be a minute old. */
-  async trim(status: PoolStatus, listed: ThinPool, lvs: readonly Lv[]): Promise<number | undefined> {
+  async trim(
+    status: PoolStatus,
+    listed: ThinPool,
+    lvs: readonly Lv[],
+    threshold: Threshold | undefined,
+  ): Promise<number | undefined> {
     const id = lvPath(status);
-    const pool: Pool = { ...asPool(listed, lvs), ...poolOfStatus(status) };
+    const pool: Pool = {
+      ...asPool(listed, lvs),
+      ...poolOfStatus(status),
+      threshold: threshold && threshold.percent / 100,
+    };
     const shortage = shortageOf(pool, { purpose: "history" });
-    const isHigh = roomBefore(pool, "alert") <= 0;
+    const isHigh = roomBefore(pool, "alert") <= 0 || shortage?.isOfThreshold === true;
     if (!isHigh) this.measured.delete(id);
     // During a reservation nothing would be freed.
     if (status.isDamaged || status.isReserved || (!isHigh && !shortage)) return this.roomShare(id, pool);
@@ -61,9 +73,12 @@ export class HistoryKeeper {
       shortage?.of === "list" ? one.lvs[0]?.vg === status.vg : isIn(status, one),
     );
     const purposes = hasRunningGuest(status, lvs) ? (["guests", "history"] as const) : (["history"] as const);
-    const hasWork = purposes.some(
-      (purpose) => decideSpace(pool, { purpose }, points, clock.now()).verdict === "free",
-    );
+    const blocking = shortageOf(pool, { purpose: "proxmox" });
+    // Whether the points would free enough data for Proxmox stays as it was measured until the fill changes.
+    const hasWork = [
+      ...purposes,
+      ...(blocking?.isOfThreshold && blocking.of === "metadata" ? PROXMOX : []),
+    ].some((purpose) => decideSpace(pool, { purpose }, points, clock.now()).verdict === "free");
     const last = this.measured.get(id);
     const isStale =
       !last ||
@@ -76,14 +91,14 @@ export class HistoryKeeper {
     );
     let holdings = await measureHoldings(this.here, status, { lvs }, all);
     let now = pool;
-    for (const purpose of purposes) {
+    for (const purpose of [...purposes, ...(blocking?.isOfThreshold ? PROXMOX : [])]) {
       // Trimming a little further saves the next measurement.
       const bytes = purpose === "history" && shortage?.of === "data" ? NOTABLE_SHARE * pool.totalBytes : 0;
       const decision = decideSpace(now, { purpose, bytes }, holdings, clock.now());
       if (decision.verdict !== "free") continue;
       // What a deletion frees of the metadata shows only in the next round.
       for (const one of decision.first.slice(0, decision.shortage.of === "metadata" ? 1 : undefined)) {
-        await this.remove(id, one, purpose === "guests");
+        await this.remove(id, one, purpose !== "history");
         holdings = holdings.filter((other) => other !== one);
         now = without(now, [one]);
       }

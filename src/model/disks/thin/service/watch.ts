@@ -19,6 +19,7 @@ import {
   readPoolStatus,
 } from "../../../../storage/thin/status.ts";
 import { thinObstacles } from "../../../../storage/thin/support.ts";
+import { readThresholds, type Threshold } from "../../../../storage/thin/thresholds.ts";
 import type { Cluster } from "../../../cluster.ts";
 import { replaceState } from "../../../records/access.ts";
 import { type PoolWatch, THIN_POOLS_STATE, type WatchedPool } from "../../../records/thin-pools.ts";
@@ -45,6 +46,8 @@ const [SHORTEST_MS, LONGEST_MS] = [2_000, 60_000];
 const LEAD_MS = 30_000;
 /** The counters are read again after this many transactions. */
 const RECOUNTED = 1_000;
+/** The owner's settings are read again after this time. */
+const SETTINGS_MS = 10 * 60_000;
 const REPORTED_MS = 86_400_000;
 /** A healthy sync of a large disk keeps its reservation for minutes. */
 const LASTING_MS = { suspended: 50_000, blocked: 50_000, reserved: 30 * 60_000 };
@@ -66,6 +69,9 @@ export class PoolWatcher {
   private troubledSinceMs = new Map<string, number>();
   private kernel: readonly PoolWatch["kernel"][] | undefined;
   private listed: { readonly key: string; readonly listing: ThinListing } | undefined;
+  private thresholds:
+    | { readonly key: string; readonly atMs: number; readonly byPool: ReadonlyMap<string, Threshold> }
+    | undefined;
 
   private readonly history: HistoryKeeper;
 
@@ -202,7 +208,8 @@ export class PoolWatcher {
       });
       const isUsed = (lv: Lv) => isOurs(lv) && poolPath(lv) === id;
       if (!known && faults.length === 0 && !this.givenUp.has(id) && !listing.lvs.some(isUsed)) continue;
-      const room = pool && (await this.history.trim(status, pool, listing.lvs).catch(logged));
+      const threshold = (await this.readThresholds(key)).get(id);
+      const room = pool && (await this.history.trim(status, pool, listing.lvs, threshold).catch(logged));
       const { used } = room === undefined ? status : (findLv(await readPoolStatus(here), status) ?? status);
       const dataPercent = used && Math.floor(100 * used.data);
       pools.push({
@@ -210,6 +217,7 @@ export class PoolWatcher {
         dataPercent,
         metadataPercent: used && Math.floor(100 * used.metadata),
         historyPercent: room && Math.max(0, (dataPercent ?? 0) - Math.floor(100 * (1 - room))),
+        threshold,
         snapshotCount: await this.countOf(status, known?.snapshotCount),
         faults: status.isDamaged ? [damaged(status)] : faults,
         givenUp: this.takeGivenUp(id, known?.givenUp),
@@ -217,6 +225,17 @@ export class PoolWatcher {
     }
     this.troubledSinceMs = sinceMs;
     return pools;
+  }
+
+  /** Asking LVM can wake disks, so a node without a threshold asks only after its volumes have changed. */
+  private async readThresholds(key: string): Promise<ReadonlyMap<string, Threshold>> {
+    const last = this.thresholds;
+    const atMs = clock.monotonic();
+    if (last && (atMs - last.atMs < SETTINGS_MS || (last.key === key && last.byPool.size === 0)))
+      return last.byPool;
+    const byPool = (await readThresholds(this.cluster.here).catch(logged)) ?? last?.byPool ?? new Map();
+    this.thresholds = { key, atMs, byPool };
+    return byPool;
   }
 
   private async countOf(pool: PoolStatus, known: number | undefined): Promise<number | undefined> {
