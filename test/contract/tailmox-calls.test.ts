@@ -7,8 +7,11 @@ import { findMethod } from "../../lab/pve/api/schema.ts";
 /** pvesh's words for the methods of the API. */
 const METHODS: Readonly<Record<string, string>> = { create: "POST", set: "PUT", delete: "DELETE" };
 
-/** The mock lists no backups, so tailmox never makes this call there. real/failover-backup covers it. */
-const NOT_PLAYED = ["GET /nodes/{node}/vzdump/extractconfig"];
+/** The mock lists no backups, so tailmox never makes these calls there. real/failover-backup covers the first. */
+const NOT_PLAYED = [
+  "GET /nodes/{node}/vzdump/extractconfig",
+  "PUT /nodes/{node}/storage/{storage}/content/{volume}",
+];
 
 /** Every path that the sources give to `pvesh`, with the names of its variables in braces, and its method before it. */
 async function callsInSources(): Promise<[method: string, path: string][]> {

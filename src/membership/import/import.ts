@@ -20,11 +20,13 @@ import { readGuestNumbers, readPve } from "../../pve/files/pve-files.ts";
 import { changePve, type PveChange } from "../../pve/files/write.ts";
 import { parseGuestConfig } from "../../pve/guests/config.ts";
 import { configFolders, relativeConfigPath } from "../../pve/guests/guest.ts";
-import { renameInBackupDefaults, withStorageIds } from "../../pve/guests/storage-names.ts";
+import { renameInBackupDefaults, VZDUMP_CONF, withStorageIds } from "../../pve/guests/storage-names.ts";
 import { readTakenUids, withoutTakenUid } from "../../pve/guests/taken-uids.ts";
 import { uidOf } from "../../pve/guests/uid.ts";
 import { parseVmidRules, USED_VMIDS, type VmidRules, withUsedVmids } from "../../pve/guests/vmids.ts";
 import { AUTHORITY_PATH } from "../../pve/web-certificate.ts";
+import { type ArchiveSurvey, protectArchives } from "./archives.ts";
+import { vmidsInJobs } from "./jobs.ts";
 import { type Guest, guestList, type Merge, mergePve, withoutChanges } from "./merge.ts";
 import { readOtherFiles } from "./not-imported.ts";
 import { type Clash, clashError, importObstacles } from "./obstacles.ts";
@@ -35,7 +37,7 @@ import { probeServers } from "./storage-servers.ts";
  * (docs/dev/facts/proxmox.md#joining-with-guests).
  *
  * Before the join, `importIntoCluster` records the planned changes on the host and then writes them to the cluster. If
- * the join succeeds, `finishImport` adds what has changed meanwhile and deletes the record. If it fails, `revertImport`
+ * the join succeeds, `finishImport` adds what has changed meanwhile, protects archives and deletes the record. If it fails, `revertImport`
  * undoes the recorded changes. A record that could not be reverted stays for the next run.
  */
 
@@ -44,6 +46,8 @@ interface ImportSpec {
   readonly cluster: { readonly name: string; readonly members: readonly { readonly name: string }[] };
   /** Other hosts, in whose clusters an earlier join may have left something. */
   readonly others?: readonly Host[];
+  /** It is made once for the plan, because listing the storages could use up the time that the join has. */
+  readonly archives?: ArchiveSurvey | undefined;
 }
 
 interface Planned {
@@ -51,6 +55,8 @@ interface Planned {
   readonly clashes: readonly Clash[];
   /** The VMIDs that the cluster uses. */
   readonly numbers: ReadonlySet<string>;
+  /** The VMIDs that have archives or that a backup job names, even if their guests are gone. */
+  readonly backedUp: readonly string[];
   /** The cluster's rules for new VMIDs, with those that either side has used. */
   readonly rules: VmidRules;
   /** Messages about what unreachable clusters still have of this host. */
@@ -61,7 +67,7 @@ interface Planned {
 export async function planMerge(
   host: Reader,
   member: Reader,
-  { node, cluster, others = [] }: ImportSpec,
+  { node, cluster, others = [], archives }: ImportSpec,
 ): Promise<Planned> {
   const [own, there, numbers, records, before, passwd = ""] = await Promise.all([
     readPve(host, node),
@@ -78,7 +84,15 @@ export async function planMerge(
   const accounts = new Set(passwd.split("\n").map((line) => line.replace(unix(/:.*/), "")));
   const seen = await probeServers(host, member, clean.get("storage.cfg") ?? "");
   const uids = await readOtherUids(member, node, own.values());
-  const merge = mergePve(own, clean, { node, members, accounts, before, seen, uids });
+  const [ownDefaults = "", theirs = ""] = await Promise.all(
+    [host, member].map((one) => one.text(VZDUMP_CONF)),
+  );
+  const merge = mergePve(own, clean, {
+    ...{ node, members, accounts, before, seen, uids },
+    numbers: [...numbers].flatMap(([id, home]) => (home === node ? [] : id)),
+    defaults: { own: ownDefaults, theirs },
+    common: archives?.common,
+  });
   const used = withUsedVmids(clean.get(USED_VMIDS) ?? "", own.get(USED_VMIDS) ?? "");
   const rules = parseVmidRules(clean.get("datacenter.cfg") ?? "", used);
   const clashes = merge.guests.flatMap((guest): Clash[] => {
@@ -87,7 +101,19 @@ export async function planMerge(
   });
   const owed = records.filter((_, index) => homes[index] === undefined).map(formatOwed);
   const left = [...merge.left, ...(await readOtherFiles(host, node, own))];
-  return { merge: { ...merge, left }, clashes, numbers: new Set(numbers.keys()), rules, owed };
+  const holds = [...merge.holds, ...(archives?.holds ?? [])];
+  const inJobs = [own, clean].flatMap((files) =>
+    vmidsInJobs(files.get("jobs.cfg"), files.get("vzdump.cron")),
+  );
+  const backedUp = [...inJobs, ...(archives?.vmids ?? [])];
+  return {
+    merge: { ...merge, left, holds },
+    clashes,
+    numbers: new Set(numbers.keys()),
+    backedUp,
+    rules,
+    owed,
+  };
 }
 
 /** The uids on the cluster's other nodes. They are not read unless one of `texts` has a uid. */
@@ -111,7 +137,12 @@ export async function importIntoCluster(
   await setAside(host);
   const { merge, clashes } = await planMerge(host, member, spec);
   throwAll([clashError(clashes, cluster.name), ...(await importObstacles(host, node, merge))]);
-  if (merge.changes.length === 0) return merge.guests;
+  const archives = (spec.archives?.endangered ?? []).map((one) =>
+    one.node === node
+      ? { node, volid: one.volid.replace(/^[^:]+/, (id) => merge.storages.get(id) ?? id) }
+      : one,
+  );
+  if (merge.changes.length + archives.length === 0) return merge.guests;
   onProgress(`importing ${guestList(merge.guests.map(({ id }) => id)) ?? "this host's settings"}`);
   const authority = await member.text(AUTHORITY_PATH);
   await writeRecord(host, {
@@ -120,6 +151,7 @@ export async function importIntoCluster(
     node,
     changes: merge.changes.map((group) => [...group]),
     storages: [...merge.storages],
+    ...(archives.length > 0 && { archives }),
     at: Math.floor(clock.now() / 1000),
   });
   const change = {
@@ -178,7 +210,7 @@ async function revertRecord(host: Host, member: Host, record: ImportRecord): Pro
  * Runs on the new node after the join. Changes to a guest between the import and the join are in Proxmox's dump of the
  * host's old database, and are imported now. Returns what was imported, or undefined if there was no import.
  */
-export async function finishImport(host: Host): Promise<string | undefined> {
+export async function finishImport(host: Host, warn: (line: string) => void): Promise<string | undefined> {
   const record = await readRecord(host);
   // If the host has joined another cluster, the record must stay, because it lists what the first cluster still has.
   if (!record || !(await memberFor(record, [host]))) return undefined;
@@ -195,6 +227,7 @@ export async function finishImport(host: Host): Promise<string | undefined> {
     const is = withoutTakenUid(withStorageIds(last, storages), uids);
     return is === put.get(path) ? [] : [{ path, was: put.get(path), is }];
   });
+  for (const line of await protectArchives(host, record.archives ?? [])) warn(line);
   const change = { what: "import the latest changes to guests", undo: "nothing" };
   const write = () => host.change(change, (writer) => changePve(writer, [changes], { goesOn: true }));
   // /etc/pve becomes writable a few seconds after quorum (docs/dev/facts/proxmox.md#cluster-file-system).

@@ -17,6 +17,7 @@ import { mergeLogins } from "./logins.ts";
 import { clusterWideSettings, datacenterOptions } from "./not-imported.ts";
 import { KINDS, type UserFiles } from "./people.ts";
 import { mergeRealms } from "./realms.ts";
+import type { CommonStorages } from "./retention.ts";
 import type { SeenServers } from "./same-storage.ts";
 import { mergeNetworks } from "./sdn.ts";
 import { addSections, idsOf, mergeMappings } from "./sections.ts";
@@ -55,6 +56,11 @@ interface Joining {
   readonly seen?: SeenServers | undefined;
   /** The uids of the cluster's guests. */
   readonly uids?: ReadonlySet<string>;
+  /** The VMIDs of the cluster's guests. */
+  readonly numbers?: readonly string[];
+  /** The texts of /etc/vzdump.conf on the host and on a node. */
+  readonly defaults?: { readonly own: string; readonly theirs: string };
+  readonly common?: CommonStorages | undefined;
 }
 
 /**
@@ -65,8 +71,9 @@ interface Joining {
 export function mergePve(
   host: PveFiles,
   cluster: PveFiles,
-  { node, members, accounts = new Set(), before, seen, uids = new Set() }: Joining,
+  { node, members, accounts = new Set(), before, seen, uids = new Set(), ...backups }: Joining,
 ): Merge {
+  const { numbers = [], defaults, common } = backups;
   const own = sinceLeaving(host, cluster, before);
   const after = new Map<string, string>();
   const comes: string[] = [];
@@ -86,7 +93,11 @@ export function mergePve(
   };
   const guests = guestsOf(own, node);
 
-  const storages = mergeStorages(own, cluster, { node, members, seen, before: before?.get("storage.cfg") });
+  const storages = mergeStorages(own, cluster, {
+    ...{ node, members, seen },
+    before: before?.get("storage.cfg"),
+    defaults: defaults?.own,
+  });
   put("storage.cfg", storages.text);
   for (const [path, text] of storages.secrets) put(path, text);
   comes.push(...named("storage", storages.added));
@@ -128,9 +139,21 @@ export function mergePve(
 
   const old = oldJobs(mine("vzdump.cron"));
   report(old);
-  const jobs = mergeJobs(putSections(mine("jobs.cfg"), old.jobs), theirs("jobs.cfg"), {
-    ...{ node, members, guests: guests.map(({ id }) => id), storages, pools: users.pools },
+  const sideOf = (files: PveFiles, side: keyof CommonStorages) => ({
+    storages: parseSections(files.get("storage.cfg") ?? ""),
+    defaults: defaults?.[side] ?? "",
+    common: common?.[side] ?? new Set<string>(),
   });
+  const jobs = mergeJobs(
+    {
+      ...sideOf(own, "own"),
+      jobs: putSections(mine("jobs.cfg"), old.jobs),
+      guests: guests.map(({ id }) => id),
+    },
+    { ...sideOf(cluster, "theirs"), jobs: theirs("jobs.cfg"), cron: theirs("vzdump.cron"), guests: numbers },
+    { node, members, storages, pools: users.pools, users: logins.users },
+  );
+  put("vzdump.cron", jobs.cron);
   put("jobs.cfg", jobs.text);
   if (jobs.added > 0) comes.push(counted(jobs.added, "backup job"));
   report(jobs);

@@ -8,11 +8,13 @@ import {
   withSetting,
 } from "../../pve/files/section-file.ts";
 import { parseCronJob } from "../../pve/guests/backup-jobs.ts";
+import { holdsBackups } from "../../pve/guests/backups.ts";
 import { parseGuestConfig } from "../../pve/guests/config.ts";
 import { extendedTo, isConfiguredFor } from "../../pve/guests/storage.ts";
 import { isSameLocation, mountOf } from "../../pve/guests/storage-location.ts";
 import { type StorageIds, storagesNamedIn, withStorageIdsIn } from "../../pve/guests/storage-names.ts";
 import { named, type PlanLines } from "./format.ts";
+import { KEEP_ALL, retentionIn, storageRetention } from "./retention.ts";
 import { isOffered, isOnNetwork, isSameStorage, NOTHING_SEEN, type SeenServers } from "./same-storage.ts";
 import { idsOf } from "./sections.ts";
 
@@ -23,6 +25,8 @@ interface Joiner {
   readonly seen?: SeenServers | undefined;
   /** The cluster's storage.cfg from when this host left it, if it was a node of this cluster before. */
   readonly before?: string | undefined;
+  /** The text of the host's /etc/vzdump.conf. */
+  readonly defaults?: string | undefined;
 }
 
 interface MergedStorages extends Omit<PlanLines, "comes"> {
@@ -46,13 +50,14 @@ interface MergedStorages extends Omit<PlanLines, "comes"> {
 export function mergeStorages(
   own: PveFiles,
   cluster: PveFiles,
-  { node, members, seen = NOTHING_SEEN, before: old = "" }: Joiner,
+  { node, members, seen = NOTHING_SEEN, before: old = "", defaults = "" }: Joiner,
 ): MergedStorages {
   const text = cluster.get("storage.cfg") ?? "";
   const before = parseSections(text);
   const after = new Map(before.map((section) => [section.id, section]));
   const shared = parseSections(old).filter((section) => isConfiguredFor(section, node));
   const { mine, adopted, dropped } = chooseStorages(own, node);
+  const hasGuests = [...own.keys()].some((path) => GUEST_FILE.test(path));
   const ids = new Map<string, string>();
   const moved: Section[] = [];
   const [secrets, theirSecrets] = [secretsIn(own), secretsIn(cluster)];
@@ -79,10 +84,22 @@ export function mergeStorages(
         holds.push(
           `the cluster's storage "${id}" also allows the content types that it allowed on this host`,
         );
-      const replaced = replacedOptions(storage, same);
+      // Proxmox has one retention for a storage on all nodes, which a backup by hand applies too.
+      const theirs = retentionIn(same) ?? KEEP_ALL;
+      const wouldPrune =
+        hasGuests &&
+        holdsBackups(storage) &&
+        ![KEEP_ALL, storageRetention(storage, defaults)].includes(theirs);
+      if (wouldPrune)
+        holds.push(
+          `storage "${id}" keeps all backups that are made by hand, because the cluster's retention (${theirs}) would prune this host's archives`,
+        );
+      const replaced = replacedOptions(storage, same).filter(
+        (key) => !(wouldPrune && RETENTION.includes(key)),
+      );
       if (replaced.length > 0)
         holds.push(`storage "${id}" gets the cluster's value of ${replaced.join(", ")}`);
-      after.set(id, united);
+      after.set(id, wouldPrune ? keepingAll(united) : united);
       ids.set(id, id);
       continue;
     }
@@ -133,6 +150,13 @@ export function mergeStorages(
   };
 }
 
+const GUEST_FILE = /^nodes\/[^/]+\/(?:qemu-server|lxc)\//;
+const RETENTION = ["prune-backups", "maxfiles"];
+
+function keepingAll(storage: Section): Section {
+  return withSetting(withSetting(storage, "maxfiles", undefined), "prune-backups", KEEP_ALL);
+}
+
 /**
  * A storage that is restricted to another node has usually kept the host's former name. It is imported if a guest, a
  * backup job or an imported storage refers to it.
@@ -140,7 +164,7 @@ export function mergeStorages(
 function chooseStorages(own: PveFiles, node: string) {
   const all = parseSections(own.get("storage.cfg") ?? "");
   const guests = [...own].flatMap(([path, text]) => {
-    if (!/^nodes\/[^/]+\/(?:qemu-server|lxc)\//.test(path)) return [];
+    if (!GUEST_FILE.test(path)) return [];
     const { settings, sections } = parseGuestConfig(text);
     return [settings, ...sections.values()].map((one) => ({ settings: [...one] }));
   });
@@ -157,7 +181,6 @@ function describeDropped(storage: Section): string {
   return `storage "${storage.id}", which is restricted to ${setting(storage, "nodes")} and is not in use`;
 }
 
-/** Such as the retention of backups, which then prunes this host's archives by the cluster's rule. */
 function replacedOptions(own: Section, theirs: Section): string[] {
   const keys = new Set([...own.settings, ...theirs.settings].map(([key]) => key));
   return [...keys].filter(

@@ -26,6 +26,7 @@ import { linkPort } from "../../pve/corosync/conf.ts";
 import { syncDisk, untilProxmoxAnswers } from "../../pve/publish-address.ts";
 import { type JoinOutput, joinCommand, readJoinOutput } from "../../pve/pvecm.ts";
 import { type ClusterNode, type ClusterStatus, isSameCluster } from "../../pve/types.ts";
+import type { ArchiveSurvey } from "../import/archives.ts";
 import { importIntoCluster, revertImport } from "../import/import.ts";
 import { armGuard, freezeServices, type GuardSpec, THAW, thawServices } from "../rollback/arm.ts";
 import { isListed, type UndoSpec, undoJoin, untilRemoved } from "../rollback/failed-join.ts";
@@ -40,6 +41,7 @@ export interface JoinSpec extends Omit<UndoSpec, "revokeKey"> {
   readonly hostKey: HostKey;
   /** Connections to other hosts. An earlier, failed join may have left imported files in one of their clusters. */
   readonly others?: readonly Host[];
+  readonly archives?: ArchiveSurvey | undefined;
   readonly timeoutMs: number;
   /** The lock is already held. This step releases it only if the join fails. */
   readonly lock: Pick<JoinLock, "release" | "members">;

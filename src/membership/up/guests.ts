@@ -3,6 +3,7 @@ import { counted } from "../../format.ts";
 import type { Restart } from "../../model/records/before-join.ts";
 import { startupOf } from "../../pve/guests/config.ts";
 import { lowestVmid, NO_VMID_LEFT, type VmidRules } from "../../pve/guests/vmids.ts";
+import { type ArchiveSurvey, surveyArchives } from "../import/archives.ts";
 import {
   allVolumes,
   type GuestFacts,
@@ -29,6 +30,7 @@ import { isAttended, type KnownPeer, type UpContext } from "./types.ts";
 /** What a joining host imports into the cluster. */
 interface ImportPlan {
   readonly merge: Merge;
+  readonly archives: ArchiveSurvey;
   readonly renumberings: readonly Renumbering[];
   /** The running guests that are shut down for the renumbering. */
   readonly restarts: readonly Restart[];
@@ -50,7 +52,14 @@ export async function planGuests(
   if (!shell) throw noShell(through);
   const node = own.node.name;
   const others = otherShells(shell, known);
-  const { merge, clashes, numbers, rules, owed } = await planMerge(host, shell, { node, cluster, others });
+  const members = cluster.members.flatMap(({ name }) => (name === node ? [] : name));
+  const archives = await surveyArchives(host, shell, node, members);
+  const { merge, clashes, numbers, backedUp, rules, owed } = await planMerge(host, shell, {
+    node,
+    cluster,
+    others,
+    archives,
+  });
   const needed = (own.needed ?? []).map(({ guest }) => guest.id);
   const [facts, obstacles] = await Promise.all([
     clashes.length === 0 ? NO_GUESTS : readGuestFacts(host, node),
@@ -72,10 +81,11 @@ export async function planGuests(
     isOffered || options.renumber ? undefined : clashError(clashes, cluster.name, errors.some(Boolean)),
     ...errors,
   ]);
-  const renumberings = assignFreeVmids(facts, guests, numbers, rules);
+  const renumberings = assignFreeVmids(facts, guests, new Set([...numbers, ...backedUp]), rules);
   const newVmid = (id: string) => renumberings.find(({ from }) => `${from}` === id)?.to;
   return {
     merge: { ...merge, holds: [...merge.holds, ...strayVolumes(facts, guests)] },
+    archives,
     renumberings,
     restarts: stoppable
       .toSorted((a, b) => startupOf(a).order - startupOf(b).order || Number(a.id) - Number(b.id))

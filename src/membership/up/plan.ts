@@ -18,6 +18,7 @@ import { siteOf } from "../../model/sites/sites.ts";
 import { publishAddress } from "../../pve/publish-address.ts";
 import { type ClusterNode, type ClusterStatus, sameName } from "../../pve/types.ts";
 import { formerDevices, pruneCommand, type TailnetStatus } from "../../tailnet/cli/tailnet.ts";
+import type { ArchiveSurvey } from "../import/archives.ts";
 import { guestList, type Merge } from "../import/merge.ts";
 import type { Renumbering } from "../import/renumber.ts";
 import { renumberWithRestart } from "../import/restart.ts";
@@ -256,6 +257,7 @@ interface PlanInput {
   readonly ringPosition?: RingPosition | undefined;
   /** What a join imports, and the guests that are renumbered before it. */
   readonly merge?: Merge | undefined;
+  readonly archives?: ArchiveSurvey | undefined;
   readonly renumberings?: readonly Renumbering[] | undefined;
   readonly restarts?: readonly Restart[] | undefined;
   /** Set if this node's address has changed. */
@@ -331,6 +333,7 @@ async function allSteps(decision: PlannedDecision, input: PlanInput): Promise<St
       ...{ cluster, through, node, address, hostKey, lock },
       ...(input.ringPosition && { ringPosition: input.ringPosition }),
       importedGuests: formatImportedGuests(input),
+      archives: input.archives,
       member: shell,
       others: otherShells(shell, known),
       readCluster: ask,

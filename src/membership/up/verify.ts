@@ -37,7 +37,7 @@ export async function verify(
 
 /** Completes the import, and warns if fewer guests are running than before the join. */
 async function finishGuests(host: Host, before: Membership, progress: Progress): Promise<void> {
-  const brought = await finishImport(host);
+  const brought = await finishImport(host, (line) => progress.note(line));
   if (brought === undefined) return;
   const phase = progress.phase("Guests", "checking the import");
   const ran = before.kind === "standalone" ? (before.running ?? 0) : 0;

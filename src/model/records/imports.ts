@@ -13,6 +13,9 @@ const DIRECTORY = "/var/lib/tailmox";
 /** It records what was imported into a cluster from this host, until the host has joined or all of it was reverted. */
 export const IMPORT_RECORD = `${DIRECTORY}/brought-along.json`;
 
+const archiveJson = z.object({ node: z.string(), volid: z.string() });
+export type NodeArchive = z.output<typeof archiveJson>;
+
 const recordJson = z.object({
   cluster: z.string(),
   /** The certificate of the cluster's authority, which identifies it. Records of earlier releases do not have it. */
@@ -27,6 +30,8 @@ const recordJson = z.object({
   ),
   /** Each storage's ID on this host, and its ID in the cluster. */
   storages: z.array(z.tuple([z.string(), z.string()])),
+  /** The archives that are marked as protected after the join, by the cluster's storage IDs. */
+  archives: z.array(archiveJson).optional(),
   /** Seconds since 1970, by the clock from which Proxmox names its database dumps. */
   at: z.number(),
 });

@@ -3,7 +3,7 @@
 import type { Reader } from "../../host/host.ts";
 import { unix } from "../../host/unix-text.ts";
 import { readPveFile } from "../files/pve-files.ts";
-import { isOn, listOf, parseSections, setting } from "../files/section-file.ts";
+import { isOn, listOf, parseSections, type Section, setting } from "../files/section-file.ts";
 
 export interface BackupJob {
   /** Such as "backup job nightly". */
@@ -25,27 +25,29 @@ export async function readBackupJobs(here: Reader): Promise<BackupJob[]> {
 }
 
 export function parseBackupJobs(jobs: string, cron: string, users: string): BackupJob[] {
-  const pools = new Map(
-    [...users.matchAll(unix(/^pool:([^:\n]+):[^:\n]*:([^:\n]*)/gm))].map(([, name, ids]) => [
-      name,
-      listOf(ids),
-    ]),
-  );
   return [...parseSections(jobs), ...cron.split("\n").flatMap((line) => parseCronJob(line) ?? [])]
     .filter((job) => job.type === "vzdump" && (setting(job, "enabled") === undefined || isOn(job, "enabled")))
-    .map((job) => {
-      const [pool, vmid, exclude] = ["pool", "vmid", "exclude"].map((key) => setting(job, key));
-      const named = pool ? (pools.get(pool) ?? []) : vmid ? listOf(vmid) : undefined;
-      const isForAll = isOn(job, "all") || exclude !== undefined;
-      return {
-        title: job.id
-          ? `backup job ${job.id}`
-          : `the backup job for ${setting(job, "schedule")} in vzdump.cron`,
-        id: job.id || undefined,
-        options: new Map(job.settings),
-        selects: (guest) => named?.includes(guest) ?? (isForAll && !listOf(exclude).includes(guest)),
-      };
-    });
+    .map((job) => ({
+      title: job.id
+        ? `backup job ${job.id}`
+        : `the backup job for ${setting(job, "schedule")} in vzdump.cron`,
+      id: job.id || undefined,
+      options: new Map(job.settings),
+      selects: selectorOf(job, users),
+    }));
+}
+
+/** Whether a job selects a guest, even if it is disabled. `users` is the text of user.cfg, which has the pools. */
+export function selectorOf(job: Section, users: string): (guest: string) => boolean {
+  const [pool, vmid, exclude] = ["pool", "vmid", "exclude"].map((key) => setting(job, key));
+  const pools = pool ? [...users.matchAll(unix(/^pool:([^:\n]+):[^:\n]*:([^:\n]*)/gm))] : [];
+  const named = pool
+    ? listOf(pools.findLast(([, name]) => name === pool)?.[2])
+    : vmid
+      ? listOf(vmid)
+      : undefined;
+  const isForAll = isOn(job, "all") || exclude !== undefined;
+  return (guest) => named?.includes(guest) ?? (isForAll && !listOf(exclude).includes(guest));
 }
 
 const DAYS = ["sun", "mon", "tue", "wed", "thu", "fri", "sat", "sun"];

@@ -3,8 +3,9 @@
 import { z } from "zod";
 import { reasonOf } from "../../errors.ts";
 import { lastLines } from "../../format.ts";
-import type { Reader } from "../../host/host.ts";
-import { pveshGet } from "../ask.ts";
+import type { Host, Reader } from "../../host/host.ts";
+import { commandFailed, runOrThrow } from "../../host/run.ts";
+import { PROXMOX_MS, pveshGet } from "../ask.ts";
 import { type Section, setting } from "../files/section-file.ts";
 import { type RestoreTarget, savedDisks } from "./backup-target.ts";
 import { disksOf, type GuestConfig } from "./config.ts";
@@ -44,24 +45,25 @@ const contentJson = z.array(
     subtype: z.string().optional(),
     ctime: z.coerce.number().default(0),
     size: z.coerce.number().default(0),
+    protected: z.coerce.number().default(0),
     verification: z.object({ state: z.string() }).optional(),
   }),
 );
 
 const TOOLS: Readonly<Record<string, GuestSetup["tool"]>> = { qemu: "qm", lxc: "pct" };
 
-/** Lists the backups on all of a node's backup storages. */
-export async function listBackups(node: Reader, storages: readonly Section[]) {
+/** Lists the backups on all of a node's backup storages. With `name`, Proxmox asks that node instead. */
+export async function listBackups(node: Reader, storages: readonly Section[], name = node.name) {
   const unreadable = new Map<string, string>();
   const list = async (storage: Section) => {
-    if (await isEmptyDirectory(node, storage)) return [];
-    const path = `/nodes/${node.name}/storage/${storage.id}/content`;
+    if (name === node.name && (await isEmptyDirectory(node, storage))) return [];
+    const path = `/nodes/${name}/storage/${storage.id}/content`;
     const isPbs = storage.type === "pbs";
     return (
       (await pveshGet(node, contentJson, path, ["--content", "backup"]))
         // The name ends up in commands and messages. A Proxmox Backup Server lists an unfinished backup with the size 1.
         .filter(({ volid, size }) => /^[\w.-]+:backup\/[\w.:/+-]+$/.test(volid) && size > 1)
-        .map(({ volid, vmid, subtype = "", ctime, size, verification }) => ({
+        .map(({ volid, vmid, subtype = "", ctime, size, verification, protected: mark }) => ({
           volid,
           vmid,
           tool: TOOLS[subtype],
@@ -69,13 +71,14 @@ export async function listBackups(node: Reader, storages: readonly Section[]) {
           timeMs: ctime * 1000,
           bytes: size,
           isPbs,
+          isProtected: mark === 1,
           isCorrupt: verification?.state === "failed",
         }))
     );
   };
   const listed = await Promise.all(
     storages
-      .filter((storage) => holdsBackups(storage) && isAvailableOn(storage, node.name))
+      .filter((storage) => holdsBackups(storage) && isAvailableOn(storage, name))
       .map((storage) =>
         list(storage).catch((error: unknown) => {
           unreadable.set(storage.id, lastLines(reasonOf(error)));
@@ -95,6 +98,16 @@ async function isEmptyDirectory(node: Reader, storage: Section): Promise<boolean
   const isPlain =
     setting(storage, "path") === "/var/lib/vz" && setting(storage, "content-dirs") === undefined;
   return isPlain && (await node.list("/var/lib/vz/dump")).length === 0;
+}
+
+/** Keeps Proxmox from pruning or deleting a backup on any node. Throws E_COMMAND_FAILED. */
+export async function protectBackup(host: Host, node: string, volid: string): Promise<void> {
+  const [storage] = volid.split(":");
+  const argv = ["pvesh", "set", `/nodes/${node}/storage/${storage}/content/${volid}`, "--protected"] as const;
+  await host.change(
+    { what: `mark ${volid} on ${node} as protected`, undo: `${argv.join(" ")} 0` },
+    (writer) => runOrThrow(writer, [...argv, "1"], commandFailed(host), { timeoutMs: PROXMOX_MS }),
+  );
 }
 
 /** The text of the configuration in a backup. */

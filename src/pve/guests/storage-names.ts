@@ -38,7 +38,7 @@ export async function renameInBackupDefaults(host: Host, storages: StorageIds): 
   await host.change(change, (writer) => writer.write(VZDUMP_CONF, renamed, 0o644));
 }
 
-const VZDUMP_CONF = "/etc/vzdump.conf";
+export const VZDUMP_CONF = "/etc/vzdump.conf";
 
 /** Replaces the storage IDs in an entry of jobs.cfg or storage.cfg. */
 export function withStorageIdsIn(section: Section, ids: StorageIds): Section {

@@ -4,6 +4,7 @@ import { isOn, listOf, parseSections, type Section, setting } from "../../../src
 import { nextRunMs } from "../../../src/pve/replication/schedule.ts";
 import { type ArchiveFile, archivesOn, findArchive, folderOn, pathOf } from "../archives.ts";
 import { fileSystemOf, readLarge, removeLarge, writeLarge } from "../large-files.ts";
+import { sectionOf } from "../storage-config.ts";
 import { assertActive } from "../storage-status.ts";
 import { findVolume, kindOf, storageOf, volidsOn } from "../storages.ts";
 import { bytesIn, type Call, Exit, type Program, type SimNode, type World } from "../world.ts";
@@ -87,9 +88,9 @@ async function backUpGuest(call: Call, job: Section, folder: string, id: string)
     await sleep(BACKUP_MS);
     removeLarge(node, unfinished);
     writeLarge<ArchiveFile>(node, target, { ...content, bytes, disks: [...disks] });
-    const kept = Number(/keep-last=(\d+)/.exec(setting(job, "prune-backups") ?? "")?.[1] ?? Infinity);
-    const prunable = archivesOn(node, setting(job, "storage") ?? "", id).filter(
-      (path) => !node.has(`${path}.protected`),
+    const kept = Number(/keep-last=(\d+)/.exec(retentionOn(node, job))?.[1] ?? Infinity);
+    const prunable = archivesOn(node, targetOn(node, job), id).filter(
+      (path) => path.startsWith(base.slice(0, -stamp.length)) && !node.has(`${path}.protected`),
     );
     for (const path of prunable.slice(0, Math.max(0, prunable.length - kept))) removeLarge(node, path);
   } finally {
@@ -97,6 +98,18 @@ async function backUpGuest(call: Call, job: Section, folder: string, id: string)
     if (node.canWrite) editConfig(node, id, { lock: undefined });
     if (isRunning && !node.running.has(id)) beginStart(node, id)();
   }
+}
+
+const defaultOn = (node: SimNode, key: string) =>
+  new RegExp(`^${key}: *(\\S+)`, "m").exec(node.read("/etc/vzdump.conf") ?? "")?.[1];
+
+const targetOn = (node: SimNode, job: Section) =>
+  setting(job, "storage") ?? defaultOn(node, "storage") ?? "local";
+
+function retentionOn(node: SimNode, job: Section): string {
+  const storage = sectionOf(node, targetOn(node, job));
+  const key = "prune-backups";
+  return setting(job, key) ?? (storage && setting(storage, key)) ?? defaultOn(node, key) ?? "";
 }
 
 /** Any script is taken for backup-hook.sh. */
@@ -121,7 +134,9 @@ export const overrides: Record<string, Program> = {
     const job = jobsOn(node).find(({ id }) => id === args[0]);
     if (!job || (setting(job, "node") ?? node.name) !== node.name) return "";
     const named = isOn(job, "all") ? [...node.db.guests.keys()] : listOf(setting(job, "vmid"));
-    const own = named.filter((id) => node.db.guests.get(id)?.node === node.name);
+    const own = named.filter(
+      (id) => node.db.guests.get(id)?.node === node.name && !listOf(setting(job, "exclude")).includes(id),
+    );
     if (own.length === 0) return "";
     const report = (what: string) => (error: unknown) => {
       if (!(error instanceof Exit)) world.defects.push(error);
@@ -134,7 +149,7 @@ export const overrides: Record<string, Program> = {
     lock.isHeld = true;
     const work = async () => {
       await runHook(call, job, ["job-init"]);
-      const storage = setting(job, "storage") ?? "local";
+      const storage = targetOn(node, job);
       assertActive(node, storage);
       const folder = folderOn(node, storage);
       if (!folder) throw new Exit(`can't use storage '${storage}' for backups - wrong content type`, 255);
@@ -147,9 +162,16 @@ export const overrides: Record<string, Program> = {
   },
   pvesh({ world, node: here, args: [verb, path = "", option, value = ""] }) {
     const [, name = "", rest = ""] = /^\/nodes\/([^/]+)\/(.*)$/.exec(path) ?? [];
-    if (verb !== "get" || !name) return undefined;
+    const isMark = verb === "set" && option === "--protected";
+    if ((verb !== "get" && !isMark) || !name) return undefined;
     const node = name === here.name ? here : world.node(name);
     if (!node.isOn) return undefined;
+    if (isMark) {
+      const volid = rest.replace(/^storage\/[^/]+\/content\//, "");
+      if (!findArchive(node, volid)) throw new Exit(`volume '${volid}' does not exist`, 255);
+      node.write(`${pathOf(node, volid)}.protected`, "");
+      return "";
+    }
     if (rest === "vzdump/extractconfig") return JSON.stringify(findArchive(node, value)?.config);
     const storage = /^storage\/(.+)\/content$/.exec(rest)?.[1] ?? "";
     if (option === "--vmid" && ["directory", "shared"].includes(kindOf(node, `${storage}:disk`) ?? "")) {
@@ -174,6 +196,7 @@ export const overrides: Record<string, Program> = {
           subtype: isVm ? "qemu" : "lxc",
           ctime: seconds,
           size: bytes,
+          ...(node.has(`${one}.protected`) && { protected: 1 }),
         };
       }),
     );

@@ -1,25 +1,46 @@
 import { describe, expect, test } from "bun:test";
-import { mergeJobs, oldJobs } from "../../../../src/membership/import/jobs.ts";
+import { mergeJobs, oldJobs, type Side } from "../../../../src/membership/import/jobs.ts";
 import { parseSections, putSections, setting } from "../../../../src/pve/files/section-file.ts";
 
 /** pve3 joins; its "nas" becomes "nas-pve3", and the cluster's own "nas" stays with the members. */
 const joiner = {
-  ...{ node: "pve3", members: ["pve1", "pve2"], guests: ["300"], pools: new Map([["shop", "shop-pve3"]]) },
-  storages: { ids: new Map([["nas", "nas-pve3"]]), here: new Set(["local", "nas-pve3"]) },
+  ...{
+    node: "pve3",
+    members: ["pve1", "pve2"],
+    users: "pool:both::100,300::\n",
+    pools: new Map([["shop", "shop-pve3"]]),
+  },
+  storages: { text: "", ids: new Map([["nas", "nas-pve3"]]), here: new Set(["local", "nas-pve3"]) },
 };
-const merge = (own: string, cluster: string, more = {}) => {
-  const merged = mergeJobs(own, cluster, { ...joiner, ...more });
+const SIDE = { storages: [], defaults: "", common: new Set<string>() };
+const merge = (own: string, cluster: string, mine: Partial<Side> = {}, theirs = {}) => {
+  const merged = mergeJobs(
+    { ...SIDE, jobs: own, guests: ["300"], ...mine },
+    { ...SIDE, jobs: cluster, cron: "", guests: ["100"], ...theirs },
+    joiner,
+  );
   const nodes = parseSections(merged.text).map((job) => [job.id, setting(job, "node")] as const);
   return { ...merged, nodes: Object.fromEntries(nodes) };
 };
 
 describe("a backup job of the cluster for all guests", () => {
-  test("includes the joining host's guests if its storage is available there, and the plan says so", () => {
-    const job = "vzdump: nightly\n\tall 1\n\tschedule 02:00\n\tstorage local\n";
-    const { text, holds } = merge("", job);
-    expect(text).toBe(job);
-    expect(holds.join()).toMatch(/"nightly" also backs up this host's guests to "local"$/);
-    expect(merge("", `${job}\texclude 100,300\n`).holds.join()).toContain('to "local", except 300');
+  const job = "vzdump: nightly\n\tall 1\n\tschedule 02:00\n\tstorage local\n";
+
+  test("stays as it is for a host without guests, where it goes on after a failover", () => {
+    expect(merge("", job, { guests: [] })).toMatchObject({ text: job, holds: [] });
+  });
+
+  test.each(["", "\tenabled 0\n"])(
+    "stays away from the joining host's guests, and the plan says so",
+    (more) => {
+      const { nodes, holds } = merge("", job + more);
+      expect(nodes).toEqual({ nightly: "pve1", "nightly-pve2": "pve2" });
+      expect(holds.join()).toContain(`"nightly" does not include this host's guests, because it could prune`);
+    },
+  );
+
+  test("stays one job if the host has the same, and excludes what the host's has excluded", () => {
+    expect(merge(`${job}\texclude 300\n`, job).text).toBe(`${job}\texclude 300\n`);
   });
 
   // Without a guest there, too: Proxmox looks for the storage first.
@@ -97,4 +118,36 @@ test.each([
 test("a cron job with a range of weekdays is reported instead of being imported", () => {
   const line = "0 3 * * 1-5 root vzdump 100";
   expect(oldJobs(line)).toEqual({ jobs: [], left: [`"${line}" in vzdump.cron`] });
+});
+
+test.each(["vmid 100,300", "pool both"])(
+  "a job with %s stays away from the host's guest 300",
+  (selection) => {
+    expect(merge("", `vzdump: a\n\t${selection}\n`).nodes).toEqual({ a: "pve1", "a-pve2": "pve2" });
+  },
+);
+
+test("a job for a VMID that the host is about to give up stays as it is", () => {
+  expect(merge("", "vzdump: a\n\tvmid 100\n", { guests: ["100"] }).holds).toEqual([]);
+});
+
+test("jobs that prune the same folder exclude each other's guests, which may move", () => {
+  const job = (id: string) => `vzdump: ${id}\n\tall 1\n\tmaxfiles 2\n\tstorage nas\n\tnode pve1\n`;
+  const common = { common: new Set(["nas"]) };
+  const excluded = (text: string) => parseSections(text).map((one) => setting(one, "exclude"));
+  expect(excluded(merge(job("own"), job("theirs"), common, common).text)).toEqual(["300", "100"]);
+  expect(excluded(merge(job("own"), job("theirs")).text)).toEqual([undefined, undefined]);
+});
+
+test.each([
+  ["0 3 * * 1-5 root vzdump --all 1 --quiet 1", "0 3 * * 1-5 root vzdump --node NODE --all 1 --quiet 1"],
+  [
+    "@daily root /usr/bin/vzdump 100 300 >/dev/null",
+    "@daily root /usr/bin/vzdump 100 300 --node NODE >/dev/null",
+  ],
+  ["0 3 * * * root #vzdump --exclude 100", "0 3 * * * root #vzdump --node NODE --exclude 100"],
+])("the cluster's line %s in vzdump.cron stays away from the host's guests", (line, expected) => {
+  const others = 'PATH="/usr/bin"\n# 0 3 * * * root vzdump --all\n0 4 * * * root vzdump 100\n';
+  const lines = joiner.members.map((node) => `${expected.replace("NODE", node)}\n`);
+  expect(merge("", "", {}, { cron: `${others}${line}\n` }).cron).toBe(others + lines.join(""));
 });

@@ -94,7 +94,7 @@ test("a host that made a cluster of its own since then keeps the record", async 
     "/etc/pve/corosync.conf": conf,
     "/etc/pve/pve-root-ca.pem": "its own",
   });
-  expect(await finishImport(host)).toBeUndefined();
+  expect(await finishImport(host, () => undefined)).toBeUndefined();
   expect(await readRecords(host)).toHaveLength(1);
 });
 
