@@ -12,7 +12,7 @@ import type { Cluster } from "../../model/cluster.ts";
 import { hasConflict } from "../../model/merge/conflicts.ts";
 import type { Dispute } from "../../model/merge/disputes.ts";
 import { planMerge, previewMerges } from "../../model/merge/plan.ts";
-import { COMPARE_UNIT } from "../../model/records/protection.ts";
+import { startComparison } from "../../model/protection/protection.ts";
 import { PUT_BACK_STATE } from "../../model/records/put-back.ts";
 import { SET_ASIDE_STATE, type SetAside } from "../../model/records/set-aside.ts";
 import { hasCurrentFiles, untilMembershipChanges } from "../../model/splits/current-files.ts";
@@ -120,10 +120,7 @@ function closeStep({ here }: Cluster, holders: readonly Holder[], backupDir: str
     do: async () => {
       await Promise.all(holders.map(({ node, periods }) => closeSetAside(node, periods, backupDir)));
       // The comparison takes up the guests that have waited, and starts the failover service. It may be masked.
-      for (const node of new Set([here, ...holders.map((one) => one.node)]))
-        await node.change({ what: `start ${COMPARE_UNIT}`, undo: "nothing" }, (writer) =>
-          writer.run(["systemctl", "start", "--no-block", COMPARE_UNIT], { timeoutMs: 10_000 }),
-        );
+      for (const node of new Set([here, ...holders.map((one) => one.node)])) await startComparison(node);
       return "moved";
     },
   };

@@ -3,7 +3,7 @@
  * sync from obstructing Proxmox's task. This waits for that task, and then deletes whatever has become useless.
  */
 
-import { basename } from "node:path/posix";
+import { basename, dirname } from "node:path/posix";
 import { clock } from "../../host/clock.ts";
 import { because } from "../../host/unattended.ts";
 import { activitiesOf } from "../../model/activity/activity.ts";
@@ -12,6 +12,8 @@ import { DISK_TASKS, findHindrance, readActivityFacts } from "../../model/activi
 import { hindranceTo } from "../../model/activity/rules.ts";
 import type { Cluster } from "../../model/cluster.ts";
 import { driver } from "../../model/disks/disks.ts";
+import { startComparison } from "../../model/protection/protection.ts";
+import { readOpenFailovers } from "../../model/records/failover-file.ts";
 import type { InitialSync } from "../../model/records/initial-syncs.ts";
 import { hasCurrentFiles } from "../../model/splits/current-files.ts";
 import { allVolumesOf, isReplicated } from "../../pve/guests/config.ts";
@@ -117,6 +119,7 @@ async function cleanUp(cluster: Cluster, sync: InitialSync): Promise<boolean> {
   // A failback may bring the guest back before this is done.
   if (hasLeft) sync.hasLeft = true;
   const hasMigrated = hasLeft && hasHappened(tasks, "migrate", sync);
+  if (hasLeft && !hasMigrated && (await awaitsSaving(cluster, config, sync))) return false;
   const job = sync.hasLeft ? jobAfterMove(config, sync, here.name) : findJob(config, sync);
   const keep = sync.removal === "keep";
   if (sync.removal && !sync.hasLeft && job?.isEnabled === false) {
@@ -139,5 +142,24 @@ async function cleanUp(cluster: Cluster, sync: InitialSync): Promise<boolean> {
     if (typeof difference === "string" || difference.hasData) return false;
   }
   await resumeJobs(cluster, [job.id]);
+  return true;
+}
+
+/**
+ * A guest that was moved by hand may continue from what the sync has sent so far. Without a job, nothing has protected
+ * the newer disks on this node, and only the sync's snapshots show where they branch off. This has them saved first.
+ */
+async function awaitsSaving(cluster: Cluster, config: ClusterConfig, sync: InitialSync): Promise<boolean> {
+  const { here } = cluster;
+  const guest = await readSetup(config, sync.guest);
+  if (guest.home !== sync.target) return false;
+  const scope = { guest: guest.id, pools: [...new Set(sync.datasets.map(dirname))] };
+  const sides = { cluster, config, failed: here, home: await cluster.node(guest.home) };
+  const difference = await driver.compare(sides, scope, guest);
+  if (typeof difference === "string" || !difference.hasData) return false;
+  if (!(await readOpenFailovers(here, guest.id)).some(({ fromNode }) => fromNode === here.name)) {
+    await driver.protect(here, [scope], "once");
+    await startComparison(here);
+  }
   return true;
 }

@@ -126,3 +126,10 @@ const failure: Failure = (command, likely) =>
     likely,
     fix: `check systemctl status ${PROTECT_UNIT}, then run the same command again`,
   });
+
+/** Has the node compare its volumes with their guests'. It does not wait, and a masked unit is no error. */
+export async function startComparison(node: Host): Promise<void> {
+  await node.change({ what: `start ${COMPARE_UNIT}`, undo: "nothing" }, (writer) =>
+    writer.run(["systemctl", "start", "--no-block", COMPARE_UNIT], { timeoutMs: 10_000 }),
+  );
+}

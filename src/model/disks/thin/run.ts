@@ -14,10 +14,11 @@ import type { PveNode } from "../../../pve/nodes.ts";
 import type { ReplicaId } from "../../../pve/replication/jobs.ts";
 import { isThin } from "../../../storage/volume-names.ts";
 import type { Cluster } from "../../cluster.ts";
+import { startComparison } from "../../protection/protection.ts";
 import { readFailovers, readOpenFailovers } from "../../records/failover-file.ts";
 import { oldDisksOf } from "../../records/failovers.ts";
 import { isBeingHandedOver } from "../../records/migration.ts";
-import { COMPARE_UNIT, GUEST_COPIES } from "../../records/protection.ts";
+import { GUEST_COPIES } from "../../records/protection.ts";
 import { replicatedGuest } from "../replicated-guest.ts";
 import { assertWorthTrying, sendSync } from "./admit.ts";
 import { dropUnsent, fetchPoints, prunePoints, pruneSyncs, sendPoints } from "./follow.ts";
@@ -147,17 +148,15 @@ async function whyRefused({
   const staying =
     used.length > 0 ? (await readFailovers(cluster.here, guest.id)).flatMap(oldDisksOf).map(volumeName) : [];
   const isLeftOver = used.some((lv) => !staying.includes(lvOf(lv).name));
-  if (isLeftOver) await startComparison(cluster, node, guest.id);
+  if (isLeftOver) await compareLeftOver(cluster, node, guest.id);
   const isUnsaved = isLeftOver || versions.some(({ isHeld }) => isHeld);
   return isUnsaved ? `${node.name} has data of the guest that has not been saved yet` : undefined;
 }
 
 /** A killed migration leaves disks on its target without an outage, so nothing else would start this. */
-async function startComparison({ here }: Cluster, node: PveNode, guest: string): Promise<void> {
+async function compareLeftOver({ here }: Cluster, node: PveNode, guest: string): Promise<void> {
   if ((await isBeingHandedOver(here, guest)) || (await readOpenFailovers(here, guest)).length > 0) return;
-  await node.change({ what: `start ${COMPARE_UNIT}`, undo: "nothing" }, (writer) =>
-    writer.run(["systemctl", "start", "--no-block", COMPARE_UNIT], { timeoutMs: 10_000 }),
-  );
+  await startComparison(node);
 }
 
 /** A guest may have been moved to its replica, and have been given other disks there. Returns false if that has to wait. */
