@@ -17,6 +17,7 @@ import { readVersions } from "../../model/versions/list.ts";
 import { finishSwitch, gather, makeLive, prepareStart } from "../make-live.ts";
 import { type Returning, type Staying, stayingFor } from "./find.ts";
 import { type FailbackPlan, formatRoute, type MigrationOptions, type Move, planFailback } from "./plan.ts";
+import { verifyUndo } from "./undo-disks.ts";
 import { findUndo, type Undo } from "./undo-facts.ts";
 
 export async function planUndo(
@@ -86,6 +87,7 @@ function undoStep(
     async do(here, onProgress) {
       await gather(cluster, change, onProgress, limitMbit);
       const moved = migration ? [await migration.do(here, onProgress)] : [];
+      await verifyUndo(cluster, change);
       const warnings = await prepareStart(cluster, change);
       await finishSwitch(cluster, change, onProgress);
       return joinResults(...moved, "replicated", ...warnings);

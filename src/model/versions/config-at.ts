@@ -79,6 +79,16 @@ export function configAt(
   return withMeta(withOnlySettings(then, settings), metaWithUidOf(settings, now.settings));
 }
 
+/** Sets these keys. The volumes that they name leave their other slots, and a disk that they displace becomes unused. */
+export function withSlots(text: string, slots: Readonly<Record<string, string>> | undefined): string {
+  if (!slots) return text;
+  const settings = new Map(Object.entries(slots));
+  const named = volumesOf({ settings }).map(({ volid }) => volid);
+  const vacated = volumesOf(parseGuestConfig(text)).filter(({ volid }) => named.includes(volid));
+  const changes = new Map([...vacated.map(({ slot }) => [slot, undefined] as const), ...settings]);
+  return configAt(withSettings(text, changes), undefined, text, []);
+}
+
 function sharedCards(then: Settings, now: Settings): string[] {
   const macOf = (settings: Settings, key: string) =>
     networkCardsOf({ settings: new Map([[key, settings.get(key) ?? ""]]) })[0]?.mac;

@@ -27,7 +27,7 @@ import { hasSavedData, isOpen, nameOf } from "../records/failovers.ts";
 import { readSavedConfig, saveConfig } from "../records/saved-configs.ts";
 import type { RestoreSwitch } from "../records/switches.ts";
 import { type DataSwitch, switchFailure, undoCommand, unswitchedOf } from "../records/switches.ts";
-import { configAt, withLock, withoutVolumes, withStoredSettings } from "./config-at.ts";
+import { configAt, withLock, withoutVolumes, withSlots, withStoredSettings } from "./config-at.ts";
 import { replicaName } from "./list.ts";
 import { findCorrections, readReplicas, withCorrections } from "./outdated.ts";
 import { readAdjustedKeys, untouchedKeys } from "./untouched.ts";
@@ -55,7 +55,7 @@ async function exchange(cluster: Cluster, node: PveNode, guest: GuestSetup, chan
   const chosen =
     change.kind === "restore"
       ? await wantedConfig(node, config, guest, change, present, readConfig)
-      : present;
+      : withSlots(present, change.slots);
   const wanted = keepsSnapshots(change)
     ? await withAllSnapshots(readConfig, change, chosen, present)
     : chosen;

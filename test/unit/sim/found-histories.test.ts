@@ -246,6 +246,38 @@ const FOUND: Record<string, History> = {
     guests: VM,
     events: [{ kind: "follow doctor", node: 7, other: 0 }],
   },
+  "an undo puts the disks back into their slots after a backup was restored over the guest": {
+    nodes: 3,
+    homeNodes: 1,
+    qdevice: "elsewhere",
+    guests: [{ kind: "two disks", replicas: 2 }],
+    settings: { everyS: 50, auto: true, tests: false, isFresh: false, bySite: false },
+    events: [
+      { kind: "crash", node: 1, other: 6, guest: 0, seconds: 12, run: "wait" },
+      { kind: "failover", node: 5, other: 2, guest: 0, seconds: 12, run: "wait" },
+      { kind: "boot", node: 6, other: 1, guest: 1, seconds: 150, run: "wait" },
+      { kind: "restore a backup", node: 6, other: 6, guest: 0, seconds: 12, run: "wait" },
+      { kind: "wait", node: 6, other: 5, guest: 0, seconds: 150, run: "wait" },
+      { kind: "failback --undo", node: 4, other: 3, guest: 0, seconds: 12, run: "wait" },
+    ],
+    points: false,
+  },
+  "the newer disk is saved after a move by hand to the target of an initial sync": {
+    nodes: 3,
+    homeNodes: 3,
+    qdevice: "elsewhere",
+    guests: [{ kind: "vm", replicas: 0 }],
+    settings: { everyS: 50, auto: true, tests: false, isFresh: false, bySite: false },
+    events: [
+      { kind: "site loses power", node: 2, other: 4, guest: 0, seconds: 12, run: "wait" },
+      { kind: "force quorum", node: 3, other: 2, guest: 0, seconds: 4, run: "background" },
+      { kind: "move all by hand", node: 7, other: 4, guest: 1, seconds: 12, run: "wait" },
+      { kind: "boot", node: 6, other: 6, guest: 1, seconds: 12, run: "background" },
+      { kind: "wait", node: 6, other: 3, guest: 1, seconds: 12, run: 17 },
+      { kind: "wait", node: 3, other: 2, guest: 1, seconds: 150, run: "wait" },
+    ],
+    dismisses: true,
+  },
   // These depend on the exact timing of their seeds.
   "a second failover from a node keeps the record of the disks that the first one left there":
     historyOf(9618),
