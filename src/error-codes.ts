@@ -200,6 +200,10 @@ const BY_TOPIC = {
       5,
       "The failover cannot continue: corosync is not running, a volume is missing, or the failover record is damaged.",
     ],
+    E_PLAN_OUTDATED: [
+      5,
+      "HA moved a guest after the failover was planned. The failover continues in the background.",
+    ],
     E_GUEST_FAILED: [5, "A guest did not start, shut down or migrate as planned."],
   },
   "start-without-quorum": {

@@ -64,6 +64,7 @@ import { dataRisks } from "./plan/place.ts";
 import { neededGuestWarnings, secondStartWarnings } from "./plan/second-start.ts";
 import { continueWithStorages } from "./plan/storages.ts";
 import { leftoverSteps, restoreSteps } from "./restore-steps.ts";
+import { SomeGuestsFailed } from "./start.ts";
 import { failoverSteps, unstartedGuests } from "./steps.ts";
 
 export interface FailoverOptions extends Selection {
@@ -252,8 +253,9 @@ async function failOverOnce(
     );
   let notStarted: UserError | undefined;
   await applyFailover(here, steps, ui.progress, all).catch((error: unknown) => {
-    // A guest that does not start from its replica must not keep the others from being restored.
-    if (!(error instanceof UserError && error.code === "E_GUEST_FAILED")) throw error;
+    // A guest that does not start from its replica must not keep the others from being restored. After any other error
+    // the command ends at once, because the service continues the failover only then.
+    if (!(error instanceof SomeGuestsFailed)) throw error;
     notStarted = error;
   });
   const failed = await applyFailover(here, restoring, ui.progress, all);

@@ -10,7 +10,7 @@
  * cannot know that the node is still powered off.
  */
 
-import { reasonOf, UserError } from "../../errors.ts";
+import { reasonOf } from "../../errors.ts";
 import { clock } from "../../host/clock.ts";
 import { line } from "../../host/json.ts";
 import { mapPerNode } from "../../host/limit.ts";
@@ -33,7 +33,7 @@ import { readRun } from "./handover.ts";
 import { planAgain, readLastTasks, withdrawConfirmations } from "./plan/confirmed.ts";
 import { type Outage, remainingNodes } from "./plan/outage.ts";
 import { leftoverSteps, restoreGuest } from "./restore-steps.ts";
-import { endStarts, giveUpStarts, recordFailures } from "./start.ts";
+import { endStarts, giveUpStarts, recordFailures, SomeGuestsFailed } from "./start.ts";
 import { failoverSteps } from "./steps.ts";
 
 /** It also gives a program that a killed command has left running the time to end. */
@@ -310,9 +310,7 @@ async function perform({ here }: Cluster, steps: readonly Step[]): Promise<void>
   for (const step of steps) {
     await ensureStep(step, here).catch((error: unknown) => {
       // The start has recorded why each guest failed, and the others can still be restored.
-      const isRecorded =
-        step.name === "start" && error instanceof UserError && error.code === "E_GUEST_FAILED";
-      if (!isRecorded && step.optional === undefined) throw error;
+      if (!(error instanceof SomeGuestsFailed) && step.optional === undefined) throw error;
       console.error(`${step.name}: ${reasonOf(error)}`);
     });
   }

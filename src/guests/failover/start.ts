@@ -35,6 +35,12 @@ import { dropPartialSync, goBackAfterFailover } from "./plan/from-point.ts";
 /** Why each guest has failed so far, by VMID. */
 export type Failures = Map<string, string>;
 
+/**
+ * The steps have run to their end, and only the guests that this names have failed. Any other error, whatever its code,
+ * may have left all guests down.
+ */
+export class SomeGuestsFailed extends UserError {}
+
 /** `points` has the name of the version to which a guest goes back first, by VMID. */
 export function startSteps(
   cluster: Cluster,
@@ -186,7 +192,7 @@ function formatFailures(failures: Failures): string {
 
 function assertNoFailures(failures: Failures, what: string): void {
   if (failures.size === 0) return;
-  throw new UserError("E_GUEST_FAILED", `${formatGuests([...failures.keys()])} ${what}`, {
+  throw new SomeGuestsFailed("E_GUEST_FAILED", `${formatGuests([...failures.keys()])} ${what}`, {
     likely: [...new Set(failures.values())].join("\n"),
     fix: "correct the cause, then run the same command again",
   });

@@ -1,4 +1,4 @@
-import { reasonOf, UserError } from "../../errors.ts";
+import { obstacleOf, reasonOf, UserError } from "../../errors.ts";
 import { formatGuests } from "../../format.ts";
 import { clock } from "../../host/clock.ts";
 import type { Host } from "../../host/host.ts";
@@ -281,13 +281,16 @@ function reassignGuests(
     title: `reassign ${byTarget.map(([name, own]) => `${formatGuests(own.map(({ guest }) => guest.id))} to ${name}`).join("; ")}`,
     usually: "usually 2 s",
     do: async (here) => {
-      const guests = all.flatMap(({ guest }) => (failures.has(guest.id) ? [] : guest));
-      const ofHa = guests.filter(({ ha }) => ha !== undefined).map(({ id }) => id);
-      await takeFromHa(cluster, guests);
-      await assertUnmoved(here, ofHa, owners);
+      const remaining = () => all.flatMap(({ guest }) => (failures.has(guest.id) ? [] : guest));
+      const ofHa = () => remaining().flatMap(({ id, ha }) => (ha === undefined ? [] : id));
+      // An HA manager that does not react must not keep the guests down that it does not manage.
+      const stuck = await obstacleOf(() => takeFromHa(cluster, remaining()));
+      if (stuck && stuck.code !== "E_HA_UNKNOWN") throw stuck;
+      if (stuck) for (const id of ofHa()) failures.set(id, `${reasonOf(stuck)} (${stuck.fix})`);
+      await assertUnmoved(here, ofHa(), owners);
       await stopOnOldNode(
         cluster,
-        guests.filter(({ id }) => diskless.includes(id)),
+        remaining().filter(({ id }) => diskless.includes(id)),
         failures,
       );
       const placed = all.filter(({ guest }) => !failures.has(guest.id));
@@ -344,10 +347,14 @@ async function assertUnmoved(here: Host, ids: readonly string[], owners: Candida
   const homes = await readGuestNumbers(here);
   const moved = ids.filter((id) => homes.get(id) !== owners.get(id));
   if (moved.length === 0) return;
-  throw new UserError("E_GUEST_FAILED", `HA has just moved ${formatGuests(moved)}, so the plan is outdated`, {
-    likely: "HA recovered the guests while the plan was waiting for confirmation",
-    fix: "run the same command again",
-  });
+  throw new UserError(
+    "E_PLAN_OUTDATED",
+    `HA has just moved ${formatGuests(moved)}, so the plan is outdated`,
+    {
+      likely: "HA recovered the guests while the plan was waiting for confirmation",
+      fix: "the failover continues in the background. To follow it, run the same command again",
+    },
+  );
 }
 
 /** The guests' jobs are disabled by now, so any import that is still running comes from the failed node. */

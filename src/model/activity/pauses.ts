@@ -155,7 +155,7 @@ type HaGuest = Pick<GuestSetup, "id" | "ha">;
 /** HA's master checks its resources every 10 s, and is replaced within 2 minutes if it has failed. */
 const FORGET_MS = 180_000;
 
-/** Sets the guests that HA manages to "ignored", and waits until HA has forgotten them. Throws E_GUEST_FAILED. */
+/** Sets the guests that HA manages to "ignored", and waits until HA has forgotten them. Throws E_HA_UNKNOWN. */
 export async function takeFromHa(cluster: Cluster, guests: readonly HaGuest[]): Promise<void> {
   const ids = guests.filter(({ ha }) => ha !== undefined).map(({ id }) => id);
   if (ids.length === 0) return;
@@ -168,7 +168,7 @@ export async function takeFromHa(cluster: Cluster, guests: readonly HaGuest[]): 
     return memory !== undefined && !ids.some((id) => memory.states.has(id));
   });
   if (isForgotten) return;
-  throw new UserError("E_GUEST_FAILED", `HA still manages ${formatGuests(ids)}`, {
+  throw new UserError("E_HA_UNKNOWN", `HA still manages ${formatGuests(ids)}`, {
     likely: "HA has no active master, so the request to ignore these guests was not processed",
     fix: `on ${cluster.here.name}: systemctl restart pve-ha-crm; then run the same command again`,
   });
