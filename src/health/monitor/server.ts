@@ -1,6 +1,7 @@
 import { createServer, type IncomingMessage, type ServerResponse } from "node:http";
-import { isIP, type Socket } from "node:net";
+import type { Socket } from "node:net";
 import { clock } from "../../host/clock.ts";
+import { isFromTailnet, isLoopback } from "./clients.ts";
 import { CLOCK_HEADER, MONITOR_PORT } from "./peers.ts";
 import { SPANS, type Span } from "./view.ts";
 
@@ -116,6 +117,8 @@ async function answer(
   response: ServerResponse,
   { address, served }: { readonly address: string; readonly served: Served | undefined },
 ): Promise<void> {
+  if (!(await isFromTailnet(request, [address, ...(served?.members ?? [])])))
+    return sendText(response, 403, "Only devices in the tailnet can use this port.", { connection: "close" });
   if (request.method !== "GET" && request.method !== "HEAD")
     return sendText(response, 405, "The dashboard is read-only.", { allow: "GET, HEAD" });
   if (!isOwnName(request.headers.host ?? "", [address, ...(served?.names ?? [])]))
@@ -162,10 +165,6 @@ async function answer(
 function isOwnName(host: string, names: readonly string[]): boolean {
   const asked = URL.parse(`http://${host}`)?.hostname.replace(/^\[|\]$|\.$/g, "") ?? "";
   return asked === "localhost" || isLoopback(asked) || names.some((name) => name.toLowerCase() === asked);
-}
-
-function isLoopback(address: string): boolean {
-  return address === "::1" || (isIP(address) === 4 && address.startsWith("127."));
 }
 
 function inUrl(address: string): string {

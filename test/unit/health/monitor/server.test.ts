@@ -79,6 +79,21 @@ describe("the monitor's server", () => {
     server.stop();
     monitor.close();
   });
+
+  test("gives nothing to a device on the LAN that has connected through tailscale serve", async () => {
+    await writeAll([1, 2, 3]);
+    const monitor = start();
+    await monitor.round();
+    const server = await listen("127.0.0.1", 28_031, () => monitor.served);
+    const statusFor = async (client: string, path: string) =>
+      (await fetch(`http://127.0.0.1:28031${path}`, { headers: { "x-forwarded-for": client } })).status;
+    for (const path of ["/", "/api/view", "/api/history", "/metrics"]) {
+      expect(await statusFor("192.168.2.77", path)).toBe(403);
+      expect(await statusFor(monitor.served?.members[1] ?? "", path)).toBe(200);
+    }
+    server.stop();
+    monitor.close();
+  });
 });
 
 test("a connection that never ends its request is closed after a few seconds", async () => {
