@@ -7,8 +7,9 @@ import { PROGRAM } from "../host/programs.ts";
 import { runOrThrow } from "../host/run.ts";
 import { usableState } from "../host/state-file.ts";
 import type { Step } from "../host/step.ts";
+import { isIsolatedBridge } from "../model/guests/wiring.ts";
 import { hasNetworkService } from "../model/network/installed.ts";
-import { homewardAdvice, readIsolatedGuests, snapshotWarnings } from "../model/network/isolated.ts";
+import { homewardAdvice, readIsolatedGuests } from "../model/network/isolated.ts";
 import { openState } from "../model/records/access.ts";
 import {
   isOnLan,
@@ -19,6 +20,7 @@ import {
 } from "../model/records/network.ts";
 import { NETWORK_UNIT } from "../model/records/network-status.ts";
 import { readGuestNumbers } from "../pve/files/pve-files.ts";
+import { planReconnection } from "./offsite-guests.ts";
 import type { Parting } from "./shared-steps.ts";
 
 export interface NetworkPlan {
@@ -28,18 +30,22 @@ export interface NetworkPlan {
 
 /**
  * Plans the removal of this host's network service. Throws E_NETWORK_REFUSED if one of its guests needs it, unless
- * `isCutOff` says that the host has no cluster any more, in which the guest could be moved or reconnected.
+ * `isCutOff` says that the host has no cluster any more, in which the guest could be moved. `reconnect` then gives such
+ * guests a bridge that exists, also if an interrupted run has removed the service already.
  */
 export async function planServiceRemoval(
   here: Reader,
   node: string,
   isCutOff: boolean,
-): Promise<NetworkPlan> {
-  if (!(await hasNetworkService(here))) return { steps: [], warnings: [] };
-  const guests = await readIsolatedGuests(here, [node]);
-  const offsite = guests.filter(({ isCurrent }) => isCurrent);
-  if (offsite.length > 0 && !isCutOff) {
-    const table = await readTable(here);
+): Promise<NetworkPlan & { readonly reconnect: readonly Step[] }> {
+  const [hasService, table] = await Promise.all([hasNetworkService(here), readTable(here)]);
+  // The isolated bridges go before the service does, so one that exists without it is the owner's.
+  if (!hasService && (await here.list("/sys/class/net")).some(isIsolatedBridge))
+    return { steps: [], reconnect: [], warnings: [] };
+  const offsite = isCutOff
+    ? []
+    : (await readIsolatedGuests(here, [node])).filter(({ isCurrent }) => isCurrent);
+  if (hasService && offsite.length > 0) {
     const ids = formatGuests(offsite.map(({ id }) => id));
     throw new UserError("E_NETWORK_REFUSED", `${ids} on ${node} would have no network any more`, {
       likely:
@@ -47,11 +53,8 @@ export async function planServiceRemoval(
       fix: offsite.map((guest) => homewardAdvice(table, guest)).join("\n"),
     });
   }
-  const losses = offsite.map(
-    ({ title }) =>
-      `!! The isolated bridge of ${title} is removed, so the guest has no network until you choose another bridge for it.`,
-  );
-  return { steps: [REMOVE_SERVICE], warnings: [...losses, ...snapshotWarnings(guests)] };
+  const { steps: reconnect, warnings } = await planReconnection(here, node, table);
+  return { steps: hasService ? [REMOVE_SERVICE] : [], reconnect, warnings };
 }
 
 /** The service belongs to a feature that this one may not import, so the binary that runs the service removes it. */

@@ -83,6 +83,7 @@ export async function planLeaving(
       ...(there?.before ?? []),
       ...network.steps,
       standalone(leaving, contact, reached, owned, qdevice),
+      ...network.reconnect,
       ...qdevice.steps,
       ...(contact ? resetLastVote(openCluster(contact.host), staying) : []),
       ...((status.qdevice || qdevice.mayRun) && !qdevice.takeOut ? [STOP_QDEVICE] : []),

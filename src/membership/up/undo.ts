@@ -91,7 +91,7 @@ export async function undo(host: Host, options: UndoOptions, ui: UpUi): Promise<
     host,
     node,
     tailnet,
-    [...network.steps, ...thin.steps, ...records.steps],
+    [...network.reconnect, ...network.steps, ...thin.steps, ...records.steps],
     options,
   );
   const rename = { from: node.name, to: options.rename ?? node.name };

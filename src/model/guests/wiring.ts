@@ -60,7 +60,11 @@ export function configuredIp(
 }
 
 export function isIsolated(value: string | undefined): boolean {
-  return /^tmx\d+$/.test(bridgeOf(value ?? "") ?? "");
+  return isIsolatedBridge(bridgeOf(value ?? "") ?? "");
+}
+
+export function isIsolatedBridge(name: string): boolean {
+  return /^tmx\d+$/.test(name);
 }
 
 /** Returns undefined for a card that is on none of the table's LANs. */

@@ -6,6 +6,7 @@
 import type { Reader } from "../../host/host.ts";
 import { guestTitle, networkCardsOf, parseGuestConfig } from "../../pve/guests/config.ts";
 import { readConfigFiles } from "../../pve/guests/guest.ts";
+import { isIsolatedBridge } from "../guests/wiring.ts";
 import { isOnLan, type NetworkTable } from "../records/network.ts";
 
 interface IsolatedGuest {
@@ -31,7 +32,7 @@ export async function readIsolatedGuests(reader: Reader, nodes: readonly string[
 }
 
 function isIsolated(settings: ReadonlyMap<string, string>): boolean {
-  return networkCardsOf({ settings }).some(({ bridge = "" }) => /^tmx\d+$/.test(bridge));
+  return networkCardsOf({ settings }).some(({ bridge = "" }) => isIsolatedBridge(bridge));
 }
 
 /** How to end a guest's dependence on the service. */
