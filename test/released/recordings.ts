@@ -2,6 +2,7 @@ import { existsSync, readdirSync, readFileSync } from "node:fs";
 import { join } from "node:path";
 import type { StateFile } from "../../src/host/state-file.ts";
 import type { Answer } from "./command-line.ts";
+import type { Moment } from "./moments.ts";
 import type { Notes } from "./play.ts";
 
 /** It has a folder for each release, in which the files have the paths that they have on a host. */
@@ -35,4 +36,12 @@ export function storiesOf(commit: string): string[] {
 
 export function readRecording(commit: string, story: string): Recording {
   return JSON.parse(readFileSync(storyPath(commit, story), "utf8"));
+}
+
+/** The ZFS pools of a release, by scene. A release from before the stories has them in moments.json. */
+export function zfsMomentsOf(commit: string): Record<string, Moment> {
+  if (!WITH_STORIES.includes(commit))
+    return JSON.parse(readFileSync(join(RELEASED, commit, "moments.json"), "utf8"));
+  const stories = storiesOf(commit).filter((name) => name.startsWith("zfs-"));
+  return Object.assign({}, ...stories.map((name) => readRecording(commit, name).moments));
 }

@@ -7,7 +7,7 @@ import { serveDashboards } from "../sim/programs/monitor.ts";
 import type { Simulator } from "../sim/simulator.ts";
 import { prepareHosts, skipForecast } from "../unit/membership/up/simulated.ts";
 import type { Stage, Story } from "./play.ts";
-import { byHand, MINUTE, savedBy, THIN_STORIES, TWO_SITES } from "./thin-stories.ts";
+import { byHand, MINUTE, POOL_STORIES, savedBy, TWO_SITES, TWO_ZFS_SITES } from "./pool-stories.ts";
 
 const HOSTS = { nodes: 0, standalone: 2, storage: "thin", sites: [["pve1"], ["pve2"]] } as const;
 
@@ -175,8 +175,8 @@ export const STORIES: Readonly<Record<string, Story>> = {
   setup: { layout: HOSTS, tell: setup },
   up: { layout: HOSTS, tell: up },
   "outage-thin": { layout: TWO_SITES, tell: outage },
-  "outage-zfs": { layout: { ...TWO_SITES, storage: "zfs" }, tell: outage },
+  "outage-zfs": { layout: TWO_ZFS_SITES, tell: outage },
   "everyday-thin": { layout: TWO_SITES, tell: everyday },
-  "everyday-zfs": { layout: { ...TWO_SITES, storage: "zfs" }, tell: everyday },
-  ...THIN_STORIES,
+  "everyday-zfs": { layout: TWO_ZFS_SITES, tell: everyday },
+  ...POOL_STORIES,
 };

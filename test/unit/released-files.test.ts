@@ -59,8 +59,8 @@ test("every state file has a sample, which docs/dev/releasing.md#record-a-releas
   expect(STATE_FILES.map(({ path }) => path).filter((path) => !sampled.includes(path))).toEqual([]);
 });
 
-/** test/released/record.ts has collected these files from many runs on the simulator. */
-describe.each(WITH_STORIES)("what %s wrote is read", (commit) => {
+/** These files were collected from many runs of each release on the simulator. */
+describe.each(["890053c", "4a6c74f8", ...WITH_STORIES])("what %s wrote is read", (commit) => {
   const states = statesOf(commit);
 
   test("each of its state files is still known", () => {
@@ -72,7 +72,9 @@ describe.each(WITH_STORIES)("what %s wrote is read", (commit) => {
   test.each(states)("%s is written back with all that %s reads", (_path, _commit, file, text) =>
     expectWrittenBack(file, text),
   );
+});
 
+describe.each(WITH_STORIES)("the names of %s", (commit) => {
   const names: Record<string, string[]> = JSON.parse(
     readFileSync(join(folder, commit, "names.json"), "utf8"),
   );

@@ -1,4 +1,4 @@
-/** The present code boots on the thin pools, jobs, units and records that a release has left, and continues its work. */
+/** The present code boots on the pools, jobs, units and records that a release has left, and continues its work. */
 
 import { describe, expect, test } from "bun:test";
 import { readThinStates } from "../../src/pve/replication/thin-state.ts";
@@ -6,8 +6,8 @@ import { typeCommand } from "../released/command-line.ts";
 import { factsIn } from "../released/compare.ts";
 import { loadMoment, type Moment } from "../released/moments.ts";
 import { readMoment } from "../released/play.ts";
+import { JOB, MINUTE, POOL_STORIES } from "../released/pool-stories.ts";
 import { readRecording, storiesOf, WITH_STORIES } from "../released/recordings.ts";
-import { JOB, MINUTE, THIN_STORIES } from "../released/thin-stories.ts";
 import { type Simulator, simulate } from "../sim/simulator.ts";
 import { lvOn } from "../sim/thin-pools.ts";
 import { fakeHost } from "./fake-host.ts";
@@ -28,7 +28,7 @@ async function succeed(sim: Simulator, node: string, line: string): Promise<void
 
 describe.each(WITH_STORIES)("on the pools of %s", (commit) => {
   const scenes = storiesOf(commit).flatMap((name) => {
-    const [story, { moments, readings }] = [THIN_STORIES[name], readRecording(commit, name)];
+    const [story, { moments, readings }] = [POOL_STORIES[name], readRecording(commit, name)];
     return Object.entries(moments).flatMap(([scene, moment]) =>
       story ? { scene, story, moment, listed: readings[scene] } : [],
     );
@@ -37,7 +37,7 @@ describe.each(WITH_STORIES)("on the pools of %s", (commit) => {
   // A failed sync is repeated after the boot, and its version gets a random name.
   for (const { scene, story, moment, listed } of scenes.filter((one) => one.scene !== "failed sync"))
     test(
-      `the commands list the same points, replicas and saved data as that release: ${scene}`,
+      `the commands list the same points, replicas and saved data as that release: ${scene}, on ${story.layout.storage}`,
       async () => expect(await readMoment(story, moment)).toMatchObject(Object(factsIn(listed))),
       TIMEOUT_MS,
     );
@@ -48,7 +48,7 @@ describe.each(WITH_STORIES)("on the pools of %s", (commit) => {
     body: (sim: Simulator, moment: Moment) => Promise<void>,
   ): void {
     const play = async () => {
-      const found = scenes.find((one) => one.scene === scene);
+      const found = scenes.find((one) => one.scene === scene && one.story.layout.storage === "thin");
       if (!found) throw new Error(`the scene "${scene}" was not recorded`);
       await simulate(found.story.layout, async (sim) => {
         await loadMoment(sim, found.moment);

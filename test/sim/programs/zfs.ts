@@ -47,7 +47,7 @@ export function takeSnapshot(node: SimNode, path: string): Snapshot {
 }
 
 /** When each snapshot was taken. The times are kept by GUID, because a snapshot keeps both when it is sent. */
-const creations = new WeakMap<World, Map<string, number>>();
+export const creations = new WeakMap<World, Map<string, number>>();
 
 /** Adds a snapshot that was taken or received. Holds are not sent along. */
 export function addSnapshot(

@@ -11,6 +11,7 @@ import { run } from "../../../src/host/run.ts";
 import { findService, SERVICES } from "../../../src/services/table.ts";
 import { parse } from "./parse.ts";
 import released from "./released.json" with { type: "json" };
+import of8f9cf9ed from "./released-8f9cf9ed.json" with { type: "json" };
 import of79839d48 from "./released-79839d48.json" with { type: "json" };
 import ofE4c9c5b4 from "./released-e4c9c5b4.json" with { type: "json" };
 
@@ -20,7 +21,7 @@ import ofE4c9c5b4 from "./released-e4c9c5b4.json" with { type: "json" };
  * value, each risk, and what that version made of the value. 4ea26a3 had no flag that the later ones lack.
  * Each released-COMMIT.json has the same for that commit, with the exit status of each error.
  */
-const LATER = [ofE4c9c5b4, of79839d48];
+const LATER = [ofE4c9c5b4, of79839d48, of8f9cf9ed];
 const TAILNET = /^(?:policy|key|devices|service)\b/;
 const OLD_LINES = [released, ...LATER]
   .flatMap(({ commands }) => Object.entries<Record<string, unknown>>(commands))

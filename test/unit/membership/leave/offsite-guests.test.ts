@@ -3,7 +3,7 @@ import type { Ui } from "../../../../src/host/ui.ts";
 import { leaveCluster } from "../../../../src/membership/leave/leave.ts";
 import type { Cluster } from "../../../../src/model/cluster.ts";
 import { typeCommand } from "../../../released/command-line.ts";
-import { byHand, MINUTE, TWO_SITES } from "../../../released/thin-stories.ts";
+import { byHand, MINUTE, TWO_SITES } from "../../../released/pool-stories.ts";
 import { plugsOf } from "../../../sim/guest-network.ts";
 import { type Layout, type Simulator, simulate } from "../../../sim/simulator.ts";
 import { addKeysAndNames } from "../simulated.ts";
