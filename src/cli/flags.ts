@@ -142,6 +142,16 @@ export function sourceName(path: string): string {
   return path === "-" ? "standard input" : path;
 }
 
+export const withSnapshotsFlag = [
+  "--with-snapshots <NAMES>",
+  "your own snapshots that may be deleted with the data, separated by commas",
+  z
+    .string()
+    .regex(/^[\w.: -]+(?:,[\w.: -]+)*$/, "expected the names of snapshots, such as before-upgrade,test")
+    .transform((names) => names.split(","))
+    .optional(),
+] as const;
+
 /** The values of --map-bridge, as the new bridge by the old one. */
 export const bridgePairs = z
   .array(z.string().regex(/^[\w.-]+=[\w.-]+$/, "expected two bridges, such as vmbr1=vmbr0"))

@@ -37,12 +37,15 @@ export const OPTION_GROUPS: Readonly<Record<string, Groups>> = {
     "Carry the initial sync on a disk": "--seed-to --seed-from",
     "Stop replicating": "--remove --keep",
   },
-  restore: { [MAIN]: "--list --as --mount --unmount", "Delete a point": "--delete --keep-files" },
+  restore: {
+    [MAIN]: "--list --as --mount --unmount",
+    "Delete a point": "--delete --keep-files --with-snapshots",
+  },
   failover: {
     [MAIN]: "--test --all --from --accept-risk",
     "If the other node differs": "--change-hardware --map-bridge --restore-to",
     "Test failovers": "--boot-timeout --skip-hookscripts",
-    "After a failover": "--unreplicated --delete --keep-settings",
+    "After a failover": "--unreplicated --delete --with-snapshots --keep-settings",
   },
   failback: { [MAIN]: "--restart --rate", [OTHER]: "--undo" },
   upgrade: { [MAIN]: "--tailmox-only --move", [OTHER]: "--wait" },

@@ -2,7 +2,7 @@ import { z } from "zod";
 import { formatAgo } from "../ages.ts";
 import { typedCommand } from "../cli/argv.ts";
 import { changeFlags, defineCommand, type Flags, type Given } from "../cli/command.ts";
-import { bridgePairs, duration, riskFlag } from "../cli/flags.ts";
+import { bridgePairs, duration, riskFlag, withSnapshotsFlag } from "../cli/flags.ts";
 import { assertRoot, envelope } from "../cli/report-error.ts";
 import {
   type CommandContext,
@@ -94,6 +94,7 @@ const failoverFlags = {
     z.string().min(1).optional(),
   ],
   delete: ["--delete", "with --unreplicated: delete the changes permanently"],
+  withSnapshots: withSnapshotsFlag,
   forget: [
     "--keep-settings <VMID>",
     "keep a guest as it is now, instead of restoring what its failover left out",
@@ -157,6 +158,7 @@ function assertUsage(flags: FailoverFlags, args: readonly string[]): void {
   const rules = [
     [flags.delete && !flags.kept, "--delete needs --unreplicated"],
     [flags.acceptRisks.includes("whole-disk") && !flags.delete, "--accept-risk whole-disk needs --delete"],
+    [flags.withSnapshots && !flags.delete, "--with-snapshots needs --delete"],
     [(flags.bootTimeout ?? flags.wait) && !flags.rehearse, "--boot-timeout needs --test"],
     [flags.skipHookscripts && !flags.rehearse, "--skip-hookscripts needs --test"],
     [

@@ -1,7 +1,7 @@
 import { z } from "zod";
 import { typedCommand } from "../cli/argv.ts";
 import { changeFlags, defineCommand, type Flags, type Given } from "../cli/command.ts";
-import { riskFlag } from "../cli/flags.ts";
+import { riskFlag, withSnapshotsFlag } from "../cli/flags.ts";
 import { assertRoot, envelope } from "../cli/report-error.ts";
 import { changeHere, type Done, DRY_RUN, openOwnCluster, openOwnClusterReadOnly } from "../cli/run.ts";
 import { UserError } from "../errors.ts";
@@ -39,6 +39,7 @@ const restoreFlags = {
       .regex(/^\/[^\p{C}]*$/u, "expected an absolute path")
       .optional(),
   ],
+  withSnapshots: withSnapshotsFlag,
   acceptRisks: riskFlag({
     "missing-data": "restore although the point lacks one of the guest's disks",
     "discard-present": "delete the present state instead of saving it, so that the point fits",
@@ -106,6 +107,10 @@ function assertUsage(flags: RestoreFlags, args: readonly string[]): void {
     [flags.delete && args.length < 2, "name the restore point to delete"],
     [flags.acceptRisks.includes("whole-disk") && !flags.delete, "--accept-risk whole-disk needs --delete"],
     [flags.keepFiles !== undefined && !flags.delete, "--keep-files needs --delete"],
+    [
+      flags.withSnapshots && !flags.delete && !flags.acceptRisks.includes("discard-present"),
+      "--with-snapshots needs --delete or --accept-risk discard-present",
+    ],
     [
       flags.acceptRisks.includes("discard-present") && (modes.length > 0 || args.length < 2),
       "--accept-risk discard-present is only for taking a guest back to a point",

@@ -78,8 +78,9 @@ function adjustGuests(
             await settleBeforeStart(cluster, node, guest);
             await finishRestore(cluster, guest, onProgress);
           }
+          const record = (await readFailovers(cluster.here, id)).findLast(dueStart);
           // A replication run may have arrived since the plan. None can arrive any more.
-          await matchToReplica(node, config, guest, UNDO);
+          await matchToReplica(node, config, guest, UNDO, record);
         } catch (error) {
           failures.set(id, reasonOf(error));
         }

@@ -29,6 +29,7 @@ import type { Cluster } from "../../model/cluster.ts";
 import { driver } from "../../model/disks/disks.ts";
 import { NOT_ENABLED } from "../../model/guests/reach.ts";
 import { readFailovers } from "../../model/records/failover-file.ts";
+import { isOfOutage, isOpen } from "../../model/records/failovers.ts";
 import { sendingMs } from "../../model/records/initial-syncs.ts";
 import { migrationState, writeMigrationRecord } from "../../model/records/migration.ts";
 import { planSnippets } from "../../model/replicas/snippets.ts";
@@ -230,6 +231,10 @@ async function arrive(cluster: Cluster, migration: Migration, mustRestore: boole
   if (mustRestore) await restoreSettings(cluster, migration);
   await tidyTransit(cluster, migration.guest);
   await forgetReturned(cluster, migration);
+  // The failover has left the owner's snapshots on this node.
+  for (const record of await readFailovers(cluster.here, migration.guest.id))
+    if (isOfOutage(record) && !isOpen(record))
+      await (await driver.planSnapshotReturn(cluster, record))?.apply();
   await endFailback(cluster, migration);
 }
 

@@ -7,26 +7,29 @@ import type { Plan, Step } from "../../host/step.ts";
 import type { Cluster } from "../../model/cluster.ts";
 import { refusal } from "../../model/disks/driver.ts";
 import { hasIndependentSnapshots, removalOf } from "../../model/disks/names.ts";
-import { type FailoverRecord, isWholeDisk } from "../../model/records/failovers.ts";
-import { describePoint } from "../../model/versions/choose.ts";
+import { type FailoverRecord, isWholeDisk, nameOf, oldDisksOf } from "../../model/records/failovers.ts";
+import { describePoint, savedVersion } from "../../model/versions/choose.ts";
 import { readCosts, readSavedSpace } from "../../model/versions/cost.ts";
+import type { Naming } from "../../model/versions/own-snapshots.ts";
 import type { DiskVersion, Version, Versions } from "../../model/versions/version.ts";
 import { type GuestSetup, readSetup } from "../../pve/guests/guest.ts";
 import { isSaved } from "../../storage/volume-names.ts";
-import { planDeletion } from "../unreplicated/saved-data.ts";
+import { planDeletion } from "../unreplicated/deletion.ts";
 import { type FileArchive, planKeepFiles } from "./keep-files.ts";
 import { readAgain, type ScheduledPoint } from "./scheduled/guests.ts";
 import { deletePoint, withoutNeeded } from "./scheduled/prune.ts";
+
+interface DeleteOptions extends Pick<Naming, "withSnapshots"> {
+  readonly acceptRisks: readonly string[];
+  readonly keepFiles?: string | undefined;
+}
 
 /** Throws E_RESTORE_POINT for a point that has to be deleted in another way. */
 export async function planDelete(
   cluster: Cluster,
   point: Version,
   found: Versions,
-  {
-    acceptRisks,
-    keepFiles,
-  }: { readonly acceptRisks: readonly string[]; readonly keepFiles?: string | undefined },
+  { acceptRisks, keepFiles, withSnapshots }: DeleteOptions,
   archives: FileArchive[],
 ): Promise<Plan> {
   const { guest, saved, snapshot } = point;
@@ -47,19 +50,18 @@ export async function planDelete(
       `to copy files from this point: tailmox restore ${guest} ${point.name} --mount`,
     );
   if (!saved) return { title, ...(await planSnapshot(cluster, point, found)) };
-  const [head, ...inside] = found.points
-    .filter((one) => one.saved === saved)
-    .sort((a, b) => Number(a.snapshot !== undefined) - Number(b.snapshot !== undefined));
   if (snapshot !== undefined) {
+    const head = savedVersion(found, nameOf(saved));
     throw refusal(
       `it is a part of ${head?.name}, and can only be deleted together with that`,
-      `tailmox restore ${guest} ${head?.name} --delete`,
+      `tailmox restore ${guest} ${head?.name} --delete${point.kind === "snapshot" ? ` --with-snapshots ${snapshot}` : ""}`,
     );
   }
-  const isWhole = saved.savedDisks.some(isWholeDisk) && saved.backup === undefined;
+  const isWhole = (saved.savedDisks.some(isWholeDisk) || oldDisksOf(saved).length > 0) && !isUnpacked(saved);
+  const command = `tailmox restore ${guest} ${point.name} --delete${isWhole ? " --accept-risk whole-disk" : ""}${keepFiles === undefined ? "" : ` --keep-files ${quote(keepFiles)}`}`;
   const kept =
     keepFiles === undefined ? undefined : planKeepFiles(cluster, point, saved, keepFiles, archives);
-  const { steps } = await planDeletion(cluster, saved);
+  const { steps, contents } = await planDeletion(cluster, saved, { withSnapshots, command });
   const gain = await formatGain(cluster, found, point);
   return {
     title,
@@ -67,11 +69,7 @@ export async function planDelete(
     losses: [
       ...(kept?.remarks ?? []),
       `!! This permanently destroys ${describeSaved(point, saved)}${gain}.`,
-      ...(inside.length > 0
-        ? [
-            `!! These points are a part of it, and are destroyed too: ${inside.map(({ name }) => name).join(", ")}.`,
-          ]
-        : []),
+      ...contents,
       ...(kept ? [] : ["To keep its changed files in an archive, add --keep-files /root."]),
     ],
     risks:
@@ -79,21 +77,27 @@ export async function planDelete(
         ? [
             new UserError("E_RISK", "This destroys whole disks, which may exist nowhere else", {
               likely: "no guest has this data",
-              fix: `tailmox restore ${guest} ${point.name} --delete --accept-risk whole-disk${keepFiles === undefined ? "" : ` --keep-files ${quote(keepFiles)}`}`,
+              fix: withSnapshots?.length
+                ? `${command} --with-snapshots ${quote(withSnapshots.join(","))}`
+                : command,
             }),
           ]
         : [],
   };
 }
 
-function describeSaved({ kind }: Version, { guest, fromNode, backup, cause }: FailoverRecord): string {
+/** After a failover from a backup, the record names that archive too, but has the guest's original disks. */
+function isUnpacked({ backup, cause }: FailoverRecord): boolean {
+  return backup !== undefined && cause === "restore";
+}
+
+function describeSaved({ kind }: Version, saved: FailoverRecord): string {
+  const { guest, fromNode, backup, cause } = saved;
   if (kind === "deleted") return `the disks of the deleted guest ${guest} on ${fromNode}`;
   if (cause === "differed")
     return `the replica of guest ${guest} on ${fromNode} that differed from its source`;
   if (kind === "unreplicated") return `what guest ${guest} wrote on ${fromNode} after its last sync`;
-  return backup !== undefined && cause === "restore"
-    ? `the unpacked copy of ${backup}`
-    : `a state that guest ${guest} has left`;
+  return isUnpacked(saved) ? `the unpacked copy of ${backup}` : `a state that guest ${guest} has left`;
 }
 
 async function planSnapshot(

@@ -6,10 +6,12 @@ import type { Step } from "../../host/step.ts";
 import { ensureStep, joinResults } from "../../host/step.ts";
 import { returnAfterSwitch } from "../../model/activity/pauses.ts";
 import type { Cluster } from "../../model/cluster.ts";
+import { driver } from "../../model/disks/disks.ts";
 import { readFailovers } from "../../model/records/failover-file.ts";
 import { nameOf } from "../../model/records/failovers.ts";
 import type { RestoreSwitch } from "../../model/records/switches.ts";
 import { findShortage } from "../../model/storages/space.ts";
+import { assertNamed, type Naming } from "../../model/versions/own-snapshots.ts";
 import { keepsSnapshots } from "../../model/versions/switch.ts";
 import type { Version, Versions } from "../../model/versions/version.ts";
 import { startupOf } from "../../pve/guests/config.ts";
@@ -17,9 +19,14 @@ import type { GuestSetup } from "../../pve/guests/guest.ts";
 import { readSetup } from "../../pve/guests/guest.ts";
 import { jobsOf } from "../../pve/replication/jobs.ts";
 import { finishSwitch, prepareStart, switchDisks } from "../make-live.ts";
-import { planDeletion } from "../unreplicated/saved-data.ts";
+import { planDeletion } from "../unreplicated/deletion.ts";
 
-export function goBackSteps(cluster: Cluster, guest: GuestSetup, change: RestoreSwitch): Step[] {
+export function goBackSteps(
+  cluster: Cluster,
+  guest: GuestSetup,
+  change: RestoreSwitch,
+  named: Naming["withSnapshots"],
+): Step[] {
   const { node, stage, point, mustStart, jobs } = change;
   const exchange: Step = {
     name: "restore",
@@ -29,6 +36,7 @@ export function goBackSteps(cluster: Cluster, guest: GuestSetup, change: Restore
     }),
     usually: "usually under 1 min",
     do: async (_, onProgress) => {
+      await checkDiscarded(cluster, change, named);
       await switchDisks(cluster, change, onProgress);
       return `the present state is ${change.discard ? "deleted" : "saved"}`;
     },
@@ -74,12 +82,29 @@ export function goBackSteps(cluster: Cluster, guest: GuestSetup, change: Restore
   return [...(stage === "switched" ? [] : [exchange]), start, replicate, ...(change.discard ? [tidy] : [])];
 }
 
+/** Returns the plan's line about the owner's snapshots that go with a discarded state. Throws E_RISK unless they are named. */
+export async function checkDiscarded(
+  cluster: Cluster,
+  change: RestoreSwitch,
+  withSnapshots: Naming["withSnapshots"],
+): Promise<string[]> {
+  if (change.discard !== "pending") return [];
+  // Once the guest is locked, it can get no more snapshots, and the restore has to be finished.
+  const { settings } = await readSetup(await cluster.config(), change.guest);
+  if (settings.get("lock") === "rollback") return [];
+  const command = `tailmox restore ${change.of} ${change.point}`;
+  return assertNamed(
+    await driver.discardedWith(cluster, change),
+    { withSnapshots, command: `${command} --accept-risk discard-present` },
+    `free up space on ${change.node}, and let the restore save the present state: ${command}`,
+  );
+}
+
 /** What becomes of the state that the guest leaves. */
 export function formatPresentState(change: RestoreSwitch, deletesPoints: boolean): string {
   const { node, discard } = change;
-  const later = keepsSnapshots(change) ? "scheduled points" : "snapshots and points";
   if (discard)
-    return `!! The present state and the later ${later} on ${node} are deleted permanently, so this cannot be reversed. The guest is off until all of the point is on ${node}.`;
+    return `!! The present state and the later scheduled points on ${node} are deleted permanently, so this cannot be reversed. The guest is off until all of the point is on ${node}.`;
   if (deletesPoints) return `The present state is saved, on ${node} only.`;
   return keepsSnapshots(change)
     ? `Nothing is deleted. The present state is saved, on ${node} only, and the guest keeps its snapshots and points.`

@@ -16,6 +16,7 @@ import type { RestoreSwitch, UndeleteSwitch } from "../../model/records/switches
 import { readOpenSwitches } from "../../model/records/switches.ts";
 import { choosePoint, describePoint, explainChoice, savedVersion } from "../../model/versions/choose.ts";
 import { readAllVersions, readVersions } from "../../model/versions/list.ts";
+import type { Naming } from "../../model/versions/own-snapshots.ts";
 import { planSwitch } from "../../model/versions/plan-switch.ts";
 import { parseTime } from "../../model/versions/times.ts";
 import type { DiskVersion, Version, Versions } from "../../model/versions/version.ts";
@@ -23,12 +24,12 @@ import { isSet } from "../../pve/guests/config.ts";
 import { type GuestSetup, readSetup } from "../../pve/guests/guest.ts";
 import { planBeside, planMount, planUnmount } from "./beside.ts";
 import { ALL_SCHEDULED, planDelete, planDeleteScheduled } from "./delete.ts";
-import { formatPresentState, formatReplicas, goBackSteps } from "./go-back.ts";
+import { checkDiscarded, formatPresentState, formatReplicas, goBackSteps } from "./go-back.ts";
 import type { FileArchive } from "./keep-files.ts";
 import { isWhole, planUndelete, undeleteSteps } from "./undelete.ts";
 import { findUnpacked, planUnpack } from "./unpack.ts";
 
-export interface RestoreOptions extends Consent {
+export interface RestoreOptions extends Consent, Naming {
   readonly guest: string;
   /** A name or a time. Without it, the newest state of a deleted guest is meant. */
   readonly point?: string | undefined;
@@ -79,7 +80,7 @@ export async function restore(cluster: Cluster, options: RestoreOptions, ui: Ui)
     return result();
   };
   const begun = await findBegun(cluster, options);
-  if (begun) return resume(cluster, begun, apply);
+  if (begun) return resume(cluster, begun, options, apply);
   const phase = ui.progress.phase("Points", `reading those of guest ${guest}`);
   // Listing the backups is slow, and most names show that no backup is meant.
   const isQuick =
@@ -103,6 +104,11 @@ export async function restore(cluster: Cluster, options: RestoreOptions, ui: Ui)
       ? newestDeleted(found, guest)
       : choosePoint(found.points, guest, options.point, action === "delete");
   if (action === "delete") {
+    if (point.kind === "snapshot" && options.point !== point.name && options.point !== point.snapshot)
+      throw refusal(
+        `"${options.point}" means your snapshot ${point.name}, which is deleted only by its name`,
+        `to delete it permanently: tailmox restore ${guest} ${point.name} --delete`,
+      );
     const archives: FileArchive[] = [];
     const plan = await planDelete(cluster, point, found, options, archives);
     const result = { outcome: "deleted", guest, point: point.name } as const;
@@ -168,12 +174,15 @@ async function findBegun(cluster: Cluster, { guest, point, action, as = guest }:
 async function resume(
   cluster: Cluster,
   change: RestoreSwitch | UndeleteSwitch,
+  { withSnapshots }: RestoreOptions,
   apply: Apply,
 ): Promise<RestoreResult> {
   const guest = await readSetup(await cluster.config(), change.guest);
   const title = `Plan: finish restoring ${guest.title} to ${change.point}`;
   const steps =
-    change.kind === "undelete" ? undeleteSteps(cluster, change) : goBackSteps(cluster, guest, change);
+    change.kind === "undelete"
+      ? undeleteSteps(cluster, change)
+      : goBackSteps(cluster, guest, change, withSnapshots);
   return apply({ title, steps, losses: [] }, () => resultOf(cluster, change));
 }
 
@@ -216,9 +225,10 @@ async function goBack(
   const { change } = planned;
   const plan = {
     title: `Plan: take ${guest.title} back to ${describePoint(point)}`,
-    steps: goBackSteps(cluster, guest, change),
+    steps: goBackSteps(cluster, guest, change, options.withSnapshots),
     losses: [
       formatPresentState(change, planned.deletesPoints),
+      ...(await checkDiscarded(cluster, change, options.withSnapshots)),
       ...planned.remarks,
       ...formatReplicas(found, point, change),
     ],

@@ -13,6 +13,7 @@ import {
   nameOf,
   waitsForSpace,
 } from "../../model/records/failovers.ts";
+import { assertNamed, type Naming } from "../../model/versions/own-snapshots.ts";
 import { ownerOf } from "../../pve/nodes.ts";
 import { SERVICE } from "../failover/handover.ts";
 
@@ -27,10 +28,17 @@ export async function withWaitingData(cluster: Cluster, failover: FailoverRecord
 }
 
 /** The plan discards only the changes that wait. Those of other disks, which did fit, stay saved. */
-export async function planDiscard(cluster: Cluster, failover: FailoverRecord): Promise<Plan> {
+export async function planDiscard(cluster: Cluster, failover: FailoverRecord, naming: Naming): Promise<Plan> {
   const planned = await readWaiting(cluster, failover);
   if (planned.waiting.length === 0) throw hasMovedOn(failover);
   const list = planned.waiting.map(({ volume, disk }) => `${volume} (${size(disk.bytes)})`);
+  const checkSnapshots = (waiting: typeof planned.waiting) =>
+    assertNamed(
+      waiting.flatMap(({ snapshots }) => snapshots),
+      naming,
+      `free up space on ${failover.fromNode} instead`,
+    );
+  const snapshots = checkSnapshots(planned.waiting);
   const step: Step = {
     name: "delete",
     title: `on ${failover.fromNode}, discard the changes to ${list.join(", ")}, and keep the replica`,
@@ -42,6 +50,7 @@ export async function planDiscard(cluster: Cluster, failover: FailoverRecord): P
         const { home, failed, waiting } = await readWaiting(cluster, failover);
         const current = (await readFailovers(here)).find((one) => nameOf(one) === nameOf(failover));
         if (!current || !waitsForSpace(current) || waiting.length !== list.length) throw hasMovedOn(failover);
+        checkSnapshots(waiting);
         for (const volume of waiting) await volume.discard();
         // The service would take what ZFS itself writes in a rollback for more changes.
         const savedDisks = await driver.listSaved([home, failed], failover);
@@ -56,6 +65,7 @@ export async function planDiscard(cluster: Cluster, failover: FailoverRecord): P
   };
   const losses = [
     `!! This permanently destroys unreplicated data: ${formatSavedData(failover)}. The guest itself is not affected.`,
+    ...snapshots,
   ];
   return { title: `Plan: delete ${nameOf(failover)}`, steps: [step], losses };
 }

@@ -20,6 +20,7 @@ import type { Driver, Inventory } from "./driver.ts";
 import type { ReplicatedGuest } from "./replicated-guest.ts";
 import { readReplicatedGuest } from "./replicated-guest.ts";
 import { thinDriver as thin } from "./thin/driver.ts";
+import { planSnapshotReturn } from "./thin/own-snapshots.ts";
 import { promote } from "./thin/promote.ts";
 import { otherKind } from "./thin/run.ts";
 import { findLeftOver } from "./thin/unreplicated.ts";
@@ -67,6 +68,7 @@ const routed: Driver = {
     for (const [one, own] of Map.groupBy(copies, ({ volume }) => driverOf(volume)))
       await one.delete(cluster, own);
   },
+  deletedWith: (cluster, copy) => driverOf(copy.volume).deletedWith(cluster, copy),
   async switchNeeds(cluster, change) {
     const all = await Promise.all(splitSwitch(change).map(([one, own]) => one.switchNeeds(cluster, own)));
     return {
@@ -170,6 +172,8 @@ export const driver = {
   verify: async (...args: Parameters<typeof verifyReplica>) =>
     args[1].pools.some(isThin) ? verifyReplica(...args) : "needless",
   findLeftOver,
+  /** On ZFS, a snapshot in saved data is of another history than the guest's disks, and cannot join them. */
+  planSnapshotReturn,
 };
 
 function driverOf(...names: readonly string[]): Driver {

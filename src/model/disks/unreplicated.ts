@@ -13,7 +13,6 @@ import type { Transfers } from "../../storage/pipe.ts";
 import type { Cluster } from "../cluster.ts";
 import { disksOf, leftOutOn, readRecordedGuests } from "../guests/left-out.ts";
 import { readAdjustments } from "../records/adjustments.ts";
-import type { SavedDisk } from "../records/failovers.ts";
 import type { Volume } from "./volume.ts";
 
 export interface Sides {
@@ -37,13 +36,6 @@ export interface SaveOptions {
   readonly transfers: Transfers;
   /** This is told why changes stay on the failed node. */
   onShortage(reason: string): void;
-}
-
-export interface WaitingChanges {
-  readonly volume: string;
-  readonly disk: SavedDisk;
-  /** Destroys the changes, and keeps the replica. This needs no space. */
-  discard(): Promise<void>;
 }
 
 /** HA may recover a guest on a node without a replica. Its `old` volumes are then the only ones from which it can start. */

@@ -1,6 +1,6 @@
 /**
  * The configuration that a guest had when its data was saved, or at a scheduled restore point. Saved unreplicated changes
- * on ZFS usually have none.
+ * on ZFS have one only if the failover has left a snapshot behind.
  */
 
 import type { Host, Reader } from "../../host/host.ts";

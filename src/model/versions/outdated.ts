@@ -34,6 +34,8 @@ import { driver } from "../disks/disks.ts";
 import type { Volume } from "../disks/volume.ts";
 import type { Adjustment } from "../placement/assessment.ts";
 import type { SettingChange } from "../records/adjustments.ts";
+import type { FailoverRecord } from "../records/failovers.ts";
+import { saveConfig } from "../records/saved-configs.ts";
 
 /** The volumes that a node has of some guests. */
 export interface Replicas {
@@ -136,6 +138,7 @@ export async function matchToReplica(
   config: ClusterConfig,
   guest: GuestId,
   undo?: string,
+  record?: FailoverRecord,
 ): Promise<void> {
   const path = configPath(guest, node.name);
   const before = (await node.text(path)) ?? "";
@@ -145,6 +148,8 @@ export async function matchToReplica(
   // HA moves a configuration as it is, and so does a reassignment that a power failure cuts short.
   const moved = (text: string) => (only ? text : withStoragesOf(text, config.storages, node.name));
   if (!hasCorrections(corrections) && moved(before) === before) return;
+  // Those snapshots are saved from the failed node later, and can be restored only with a configuration that names them.
+  if (record && corrections.snapshots.length > 0) await saveConfig(node, record, before);
   const what = `match the configuration of guest ${guest.id} to its replica`;
   await editPveFile(node, path, what, (text) => text && moved(withCorrections(text, corrections)), undo);
 }

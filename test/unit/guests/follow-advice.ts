@@ -30,6 +30,7 @@ export async function follow(sim: Simulator, command: string): Promise<void> {
     guest,
     acceptRisks,
     as: after("--as"),
+    withSnapshots: after("--with-snapshots")?.split(","),
     action: words.includes("--delete") ? "delete" : undefined,
   } as const;
   await sim.run("pve1", restoring(point, options));

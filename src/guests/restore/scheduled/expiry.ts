@@ -12,7 +12,7 @@ import { readFailovers } from "../../../model/records/failover-file.ts";
 import { type FailoverRecord, formatSavedData } from "../../../model/records/failovers.ts";
 import { KEEP_DELETED } from "../../../model/settings/keys.ts";
 import type { Settings } from "../../../model/settings/settings.ts";
-import { planDeletion } from "../../unreplicated/saved-data.ts";
+import { planDeletion } from "../../unreplicated/deletion.ts";
 
 /** The records of all nodes whose period has passed. */
 export async function listExpired({ here }: Cluster, settings: Settings): Promise<FailoverRecord[]> {

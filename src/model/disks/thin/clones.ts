@@ -26,14 +26,14 @@ import {
   shownName,
 } from "../../../storage/volume-names.ts";
 import type { Cluster } from "../../cluster.ts";
-import { type Copy, type MountedVolume, refusal } from "../driver.ts";
+import { type Copy, type DiskSnapshot, type MountedVolume, refusal } from "../driver.ts";
 import { folderOf, mountWith } from "../mounts.ts";
 import { findSnapshot } from "./inventory.ts";
-import { CLONE_PREFIX, versionName } from "./layout.ts";
+import { CLONE_PREFIX, fieldsOf, versionName } from "./layout.ts";
 import MOUNT_VOLUME from "./mount-volume.sh" with { type: "text" };
 import { readThin, type ThinNode } from "./pools.ts";
 import UNMOUNT_VOLUME from "./unmount-volume.sh" with { type: "text" };
-import { snapshotsOf } from "./volumes.ts";
+import { snapshotGuid, snapshotsOf } from "./volumes.ts";
 
 export async function cloneVolume(
   node: PveNode,
@@ -159,10 +159,25 @@ export async function deleteVolumes(cluster: Cluster, copies: readonly Copy[]): 
   }
 }
 
+export async function deletedWith(cluster: Cluster, { node, volume }: Copy): Promise<DiskSnapshot[]> {
+  const thin = await readThin(await cluster.node(node));
+  return dependentsOf(thin, volume).map(({ name, kind, lv }) => ({
+    ...{ volume, name, kind },
+    ...{ guid: snapshotGuid(lv), timeMs: Number(fieldsOf(lv).timeMs ?? lv.createdMs) },
+  }));
+}
+
 /** A volume and what goes with it. It comes last, so that the rest is found again after an interruption. */
 export function partsOf(thin: ThinNode, volume: string): Lv[] {
-  const versions = isSaved(volume) ? versionsOfSaved(thin, volume).values() : [];
-  return [...snapshotsOf(thin, volume).values(), ...versions, thin.volumes.get(volume) ?? []].flat();
+  return [...dependentsOf(thin, volume).map(({ lv }) => lv), thin.volumes.get(volume) ?? []].flat();
+}
+
+function dependentsOf(thin: ThinNode, volume: string) {
+  const versions = isSaved(volume) ? versionsOfSaved(thin, volume) : [];
+  return [
+    ...[...snapshotsOf(thin, volume)].map(([name, lv]) => ({ name, lv, kind: "other" }) as const),
+    ...[...versions].map(([name, lv]) => ({ name, lv, kind: "point" }) as const),
+  ];
 }
 
 /** The points that were set aside with a deleted guest's disk, by their names. */

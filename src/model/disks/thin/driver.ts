@@ -7,6 +7,7 @@ import type { ComparableVolume } from "../volume.ts";
 import {
   cloneVolume,
   createVolume,
+  deletedWith,
   deleteVolumes,
   isClonedVolume,
   mountVolume,
@@ -59,6 +60,7 @@ export const thinDriver: Driver = {
   rename: renameVolume,
   mount: mountVolume,
   delete: deleteVolumes,
+  deletedWith,
   switchNeeds,
   gather: gatherVolumes,
   discard: discardPresent,

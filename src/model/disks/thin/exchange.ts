@@ -5,7 +5,7 @@
  */
 
 import { randomBytes } from "node:crypto";
-import { basename, dirname } from "node:path/posix";
+import { basename } from "node:path/posix";
 import { clock } from "../../../host/clock.ts";
 import { pollUntil } from "../../../host/run.ts";
 import { type GuestConfig, parseGuestConfig } from "../../../pve/guests/config.ts";
@@ -26,7 +26,7 @@ import { unfinishedIn, versionName, versionTags } from "./layout.ts";
 import { readThin, type ThinNode } from "./pools.ts";
 import { keepVolume } from "./saved.ts";
 import { lvOf, readStore } from "./store.ts";
-import { SNAPSHOT_PREFIX, snapshotsOf } from "./volumes.ts";
+import { snapshotName, snapshotsOf } from "./volumes.ts";
 
 /** udev, and a container that has just stopped, keep a disk open for a moment. */
 const CLOSE_MS = 30_000;
@@ -152,8 +152,4 @@ async function completePoints(node: PveNode, guest: string): Promise<void> {
       await tagLv(node, lvOf(lv), { add, remove: lv.tags.filter(isIdentity) });
     }
   }
-}
-
-function snapshotName(volume: string, snapshot: string): string {
-  return `${dirname(volume)}/${SNAPSHOT_PREFIX}${basename(volume)}_${snapshot}`;
 }

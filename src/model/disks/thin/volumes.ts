@@ -52,9 +52,13 @@ export function areLinked(one: Lv, other: Lv): boolean {
 
 export const SNAPSHOT_PREFIX = "snap_";
 
+export function snapshotName(volume: string, snapshot: string): string {
+  return `${dirname(volume)}/${SNAPSHOT_PREFIX}${basename(volume)}_${snapshot}`;
+}
+
 /** Proxmox's snapshots of a volume, by their names in the configuration. The volume itself need not exist. */
 export function snapshotsOf({ volumes }: ThinNode, volume: string): Map<string, Lv> {
-  const prefix = `${dirname(volume)}/${SNAPSHOT_PREFIX}${basename(volume)}_`;
+  const prefix = snapshotName(volume, "");
   const own = new Map<string, Lv>();
   for (const [name, lv] of volumes) if (name.startsWith(prefix)) own.set(name.slice(prefix.length), lv);
   return own;

@@ -10,10 +10,10 @@ import { guestOfDisk, isFileSystem, isSaved, parseVolume } from "../../../storag
 import type { Dataset, Datasets } from "../../../storage/zfs/datasets.ts";
 import { BARRIER_PREFIX, CLONE_PROPERTY } from "../../../storage/zfs/names.ts";
 import type { Cluster } from "../../cluster.ts";
-import type { Copy, MountedVolume } from "../driver.ts";
+import type { Copy, DiskSnapshot, MountedVolume } from "../driver.ts";
 import { folderOf, mountWith } from "../mounts.ts";
 import { isMemory, removalOf } from "../names.ts";
-import { clonesOf, findSnapshot, readTree } from "./lineage.ts";
+import { clonesOf, findSnapshot, readTree, restorableAmong } from "./lineage.ts";
 import MOUNT_SAVED from "./mount-saved.sh" with { type: "text" };
 import UNMOUNT_SAVED from "./unmount-saved.sh" with { type: "text" };
 
@@ -90,6 +90,13 @@ export async function deleteDatasets(cluster: Cluster, volumes: readonly Copy[])
     await node.zfs.releaseHeld(dataset.name, left?.snapshots ?? []);
     await node.zfs.destroy(dataset.name);
   }
+}
+
+export async function deletedWith(cluster: Cluster, volume: Copy): Promise<DiskSnapshot[]> {
+  const { dataset, heir } = await readHeir(cluster, volume);
+  const snapshots = dataset?.snapshots ?? [];
+  const inherited = snapshots.findIndex(({ name }) => heir?.origin === `${volume.volume}@${name}`) + 1;
+  return restorableAmong(volume.volume, snapshots.slice(inherited));
 }
 
 /**

@@ -3,7 +3,14 @@ import { isBarrier } from "../../../storage/zfs/names.ts";
 import type { Driver } from "../driver.ts";
 import { savedName } from "../names.ts";
 import { addBarriers, deleteBarriers, hideSnapshots, holdOrigins, restoreSnapshotNames } from "./barriers.ts";
-import { cloneDataset, deleteDatasets, isClonedDataset, mountDataset, renameDataset } from "./clones.ts";
+import {
+  cloneDataset,
+  deleteDatasets,
+  deletedWith,
+  isClonedDataset,
+  mountDataset,
+  renameDataset,
+} from "./clones.ts";
 import { compareVolumes, hasReplacedDisk } from "./compare.ts";
 import { exchangeDisks, reserveSpace } from "./exchange.ts";
 import { footprint } from "./footprint.ts";
@@ -12,7 +19,7 @@ import { gatherSaved } from "./gather.ts";
 import { readWaiting, renameVolume } from "./in-place.ts";
 import { readKeptInForce } from "./kept.ts";
 import { listVolumesOf, readPools } from "./list.ts";
-import { discardPresent, switchNeeds } from "./plan-exchange.ts";
+import { discardedWith, discardPresent, switchNeeds } from "./plan-exchange.ts";
 import { clearSnapshot, obstructs, zfsPoints } from "./points.ts";
 import { readReplica, renumber, replicaReader } from "./replicas.ts";
 import { makeRoom, planRoom } from "./room.ts";
@@ -41,6 +48,7 @@ export const zfsDriver: Driver = {
   rename: renameDataset,
   mount: mountDataset,
   delete: deleteDatasets,
+  deletedWith,
   switchNeeds,
   gather: gatherSaved,
   discard: discardPresent,
@@ -81,6 +89,7 @@ export const onlyOnZfs = {
   // Snapshots and clones depend on each other.
   obstructs,
   clearSnapshot,
+  discardedWith,
   /** Whether `tidy` has work, which has had to wait for all replicas. */
   isUntidy: async (...args: Parameters<typeof readyTwins>) => (await readyTwins(...args)).length > 0,
   tidy: swapTwins,

@@ -16,11 +16,13 @@ import { SNAPSHOT_BYTES, unlessOutOfSpace } from "../../../storage/pool.ts";
 import { isFileSystem, poolOf } from "../../../storage/volume-names.ts";
 import { commonSnapshot, extraSnapshots, writtenSince } from "../../../storage/zfs/compare.ts";
 import type { Dataset, Datasets, Snapshot } from "../../../storage/zfs/datasets.ts";
+import type { SavedDisk } from "../../records/failovers.ts";
 import { freeUpAdvice } from "../../storages/space.ts";
+import type { DiskSnapshot } from "../driver.ts";
 import { savedName } from "../names.ts";
-import type { WaitingChanges } from "../unreplicated.ts";
 import type { SavedScope } from "../volume.ts";
 import { unmountSaved } from "./clones.ts";
+import { restorableAmong } from "./lineage.ts";
 import { readSaved, readVolumes } from "./volumes.ts";
 
 /** Step 1. It also frees the part that was sent to `home`, provided that the volume has all of that. */
@@ -87,6 +89,15 @@ export async function rebuildReplicas(failed: PveNode, volumes: readonly SetAsid
   }
 }
 
+interface WaitingChanges {
+  readonly volume: string;
+  readonly disk: SavedDisk;
+  /** The scheduled points and the owner's snapshots among the changes. */
+  readonly snapshots: readonly DiskSnapshot[];
+  /** Destroys the changes, and keeps the replica. This needs no space. */
+  discard(): Promise<void>;
+}
+
 /** The volumes that wait for step 2, at which `saveChanges` has thrown because the failed node has no space at all. */
 export async function readWaiting(failed: PveNode, home: PveNode, record: SavedScope) {
   const all = await readSetAside(failed, record, await readVolumes(home, record));
@@ -98,7 +109,10 @@ export async function readWaiting(failed: PveNode, home: PveNode, record: SavedS
       origin: base.guid,
       bytes: writtenSince(saved, base),
     };
-    return clone ? [] : [{ volume: running.name, disk, discard: () => discardChanges(failed, one) }];
+    const snapshots = restorableAmong(saved.name, extraSnapshots(running, saved));
+    return clone
+      ? []
+      : [{ volume: running.name, disk, snapshots, discard: () => discardChanges(failed, one) }];
   });
 }
 

@@ -6,7 +6,15 @@
 import type { PveNode } from "../../../pve/nodes.ts";
 import { parseVolume } from "../../../storage/volume-names.ts";
 import type { Dataset, Datasets, Snapshot } from "../../../storage/zfs/datasets.ts";
-import { jobPrefix, runTime, TWIN_PREFIX } from "../../../storage/zfs/names.ts";
+import {
+  isBarrier,
+  jobPrefix,
+  LEFT_PREFIX,
+  pointName,
+  runTime,
+  TWIN_PREFIX,
+} from "../../../storage/zfs/names.ts";
+import type { DiskSnapshot } from "../driver.ts";
 
 /** Reads the datasets that have one of these VMIDs in their name, and their parents. */
 export async function readTree(node: PveNode, pools: readonly string[], guests: readonly string[]) {
@@ -46,6 +54,19 @@ export function clonesOf(
     [...tree.values()].filter(({ origin }) => origin === `${name}@${one.name}`),
   );
 }
+
+/** Those of a dataset's snapshots that somebody would miss: scheduled points, and all that tailmox and Proxmox have not taken. */
+export function restorableAmong(volume: string, snapshots: readonly Snapshot[]): DiskSnapshot[] {
+  return snapshots.flatMap(({ guid, created = 0, ...one }): DiskSnapshot | [] => {
+    const name = one.name.startsWith(LEFT_PREFIX) ? one.name.slice(one.name.indexOf(":") + 1) : one.name;
+    const common = { volume, guid, timeMs: 1000 * created };
+    const point = pointName({ name });
+    if (point !== undefined) return { ...common, name: point, kind: "point" };
+    return isBarrier(one) || TEMPORARY.test(name) ? [] : { ...common, name, kind: "other" };
+  });
+}
+
+const TEMPORARY = /^(?:__replicate_|recv-\d|(?:__base__|__migration__|vzdump)$)/;
 
 export function isTwin({ name }: { readonly name: string }): boolean {
   return name.startsWith(TWIN_PREFIX);

@@ -6,7 +6,7 @@ import { snapshotNames } from "../../../pve/guests/config.ts";
 import { readConfigFiles } from "../../../pve/guests/guest.ts";
 import { otherPoolsOf } from "../../../pve/guests/storage.ts";
 import { SNAPSHOT_BYTES } from "../../../storage/pool.ts";
-import { isSaved, RESTORING_PREFIX } from "../../../storage/volume-names.ts";
+import { isSaved, RESTORING_PREFIX, withoutThin } from "../../../storage/volume-names.ts";
 import { writtenSince } from "../../../storage/zfs/compare.ts";
 import type { Dataset, Datasets } from "../../../storage/zfs/datasets.ts";
 import { canBeBase } from "../../../storage/zfs/names.ts";
@@ -16,11 +16,11 @@ import type { SavedDisk } from "../../records/failovers.ts";
 import { nameOf } from "../../records/failovers.ts";
 import { type DataSwitch, type DiskSwitch, isDiscarding, switchFailure } from "../../records/switches.ts";
 import type { SpaceNeed } from "../../storages/space.ts";
-import type { Copy, SwitchNeeds } from "../driver.ts";
+import type { Copy, DiskSnapshot, SwitchNeeds } from "../driver.ts";
 import { refusal } from "../driver.ts";
 import { removalOf } from "../names.ts";
 import { clonesFor } from "./gather.ts";
-import { clonesOf, forkOf, readTree } from "./lineage.ts";
+import { clonesOf, forkOf, readTree, restorableAmong } from "./lineage.ts";
 
 /** The datasets of each node that has answered. */
 type Trees = ReadonlyMap<string, Datasets>;
@@ -186,6 +186,15 @@ export async function switchNeeds(cluster: Cluster, change: DataSwitch): Promise
     taken.push({ dataset: volume, bytes: SNAPSHOT_BYTES + bytes });
   }
   return { arriving: clones.filter(({ dataset }) => !tree.has(dataset)), taken, isIncomplete: false };
+}
+
+/** The scheduled points and the owner's snapshots that `discardPresent` would destroy. */
+export async function discardedWith(cluster: Cluster, change: DataSwitch): Promise<DiskSnapshot[]> {
+  const { zfs } = await cluster.node(change.node);
+  const tree = await zfs.selected(withoutThin(change.disks.map(({ volume }) => volume)));
+  return change.disks.flatMap(({ volume, origin }) =>
+    restorableAmong(volume, splitAt(tree.get(volume), origin).later),
+  );
 }
 
 /** The guest is off and locked. Unlike the clone of an exchange, a rollback needs no free space. */

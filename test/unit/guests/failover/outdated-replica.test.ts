@@ -42,7 +42,8 @@ describe("saving, replication and the failback work", () => {
       [expect.stringMatching(/^pve1:kept-100-/)],
     ]);
     expect(await listed(sim)).not.toContain("whole disk");
-    await sim.run("pve3", (cluster, ui) => deleteSavedData(cluster, { ...OPTIONS, id: "100" }, ui));
+    const options = { ...OPTIONS, id: "100", withSnapshots: ["before"] };
+    await sim.run("pve3", (cluster, ui) => deleteSavedData(cluster, options, ui));
     expect([records(sim), sim.whereIs("memory")]).toEqual([[], []]);
   });
 

@@ -211,7 +211,10 @@ describe("saved data whose record has been lost", () => {
       async (sim, { snapshots: [origin] }) => {
         origin?.holds.add("tailmox");
         for (const name of names)
-          Object.assign(addVolume(sim, "pve1", { saved: 13 }, name), name !== WHOLE_DISK && { origin });
+          Object.assign(
+            addVolume(sim, "pve1", { "tailmox-lost-1": 13 }, name),
+            name !== WHOLE_DISK && { origin },
+          );
         await sim.run("pve1", comparePass);
         await sim.run("pve1", comparePass);
         await body(sim);

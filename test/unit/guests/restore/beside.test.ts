@@ -102,8 +102,8 @@ it("deleting says what is lost, and refuses a point that another one needs", asy
   const { saved } = await sim.run("pve1", restoring("one"));
   for (const point of ["two", "replica"])
     await expectRefusal(sim, "E_RESTORE_POINT", "pve1", restoring(point, { action: "delete" }));
-  await sim.run("pve1", restoring(saved, { action: "delete" }));
-  expect(sim.output).toContain("!! These points are a part of it, and are destroyed too: three, two.");
+  await sim.run("pve1", restoring(saved, { action: "delete", withSnapshots: ["two", "three"] }));
+  expect(sim.output).toContain("!! This permanently destroys your snapshots three and two.");
   await sim.run("pve1", restoring("one", { action: "delete" }));
   expect(await namesOf(sim)).toEqual(["replica"]);
 });

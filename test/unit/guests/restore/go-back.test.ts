@@ -56,7 +56,7 @@ it("every point stays reachable while restores branch the history, and while oth
   await expectAt(sim, states.two);
   const third = await go("one");
   // The first saved state is now a clone of the third.
-  await sim.run("pve1", restoring(third.name, { action: "delete" }));
+  await sim.run("pve1", restoring(third.name, { action: "delete", withSnapshots: ["two"] }));
   await go("three");
   await expectAt(sim, states.three);
   expect(snapshotNames(configOf(sim))).toEqual(["one", "two", "three"]);

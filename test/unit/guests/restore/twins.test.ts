@@ -23,7 +23,7 @@ it("Proxmox rolls back to that snapshot at once, and nothing is left after the s
   await byHand(sim, "rollback", "100", "one");
   await byHand(sim, "start", "100");
   await expectAt(sim, one);
-  await sim.run("pve1", restoring(saved, { action: "delete" }));
+  await sim.run("pve1", restoring(saved, { action: "delete", withSnapshots: ["two", "three"] }));
   await timer(sim);
   await sim.runJob("100-0");
   expect([onDisk(sim), onDisk(sim, "pve2")]).toEqual([["one"], ["one"]]);
