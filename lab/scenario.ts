@@ -15,6 +15,12 @@ export const linkSettings = z.object({
   rateMbit: z.number().positive().optional(),
   /** Bytes that may wait for the rate before packets are dropped; default 64 KiB. */
   queueBytes: z.number().int().positive().optional(),
+  /** Makes the rate a policer: nothing waits, and what exceeds a token bucket of this many bytes is dropped. */
+  bucketBytes: z.number().int().positive().optional(),
+  /** Larger IP packets are dropped without any notice. */
+  mtu: z.number().int().min(68).optional(),
+  /** Nothing passes for `lastsMs` in every `everyMs`, as when a dish turns to the next satellite. */
+  gap: z.object({ everyMs: z.number().positive(), lastsMs: z.number().positive() }).optional(),
 });
 export type LinkSettings = z.infer<typeof linkSettings>;
 

@@ -1,5 +1,5 @@
 import { type BurstState, losesPacket } from "./loss.ts";
-import { departureOf, type WireState } from "./rate.ts";
+import { departureOf, policedDeparture, type WireState } from "./rate.ts";
 import type { DirectionSettings } from "./settings.ts";
 
 /** What became of the packets of a direction. A packet is counted when its fate is known. */
@@ -10,6 +10,7 @@ export interface Counters {
   bytes: number;
   lost: number;
   queueDropped: number;
+  /** By a cut, a gap or the MTU. */
   cut: number;
 }
 
@@ -49,11 +50,15 @@ export function dueOf(
   random: () => number,
 ): number | undefined {
   const { settings, counters } = direction;
-  if (direction.isCut) {
+  const { rateMbit, bucketBytes, mtu, gap } = settings;
+  if (direction.isCut || (gap && now % gap.everyMs < gap.lastsMs) || (mtu && ipBytes > mtu)) {
     counters.cut += 1;
     return undefined;
   }
-  const departure = departureOf(direction, now, ipBytes, settings.rateMbit, settings.queueBytes);
+  const departure =
+    rateMbit && bucketBytes
+      ? policedDeparture(direction, now, ipBytes, rateMbit, bucketBytes)
+      : departureOf(direction, now, ipBytes, rateMbit, settings.queueBytes);
   if (departure === undefined) {
     counters.queueDropped += 1;
     return undefined;

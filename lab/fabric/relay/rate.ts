@@ -26,3 +26,15 @@ export function departureOf(
   state.freeAt = startsAt + bytes / bytesPerMs;
   return state.freeAt;
 }
+
+/** Like `departureOf` for a policer: a packet leaves at once if the token bucket holds its bytes, and else never. */
+export function policedDeparture(
+  state: WireState,
+  now: number,
+  bytes: number,
+  rateMbit: number,
+  bucketBytes: number,
+): number | undefined {
+  // The bucket lacks exactly the bytes that a queue of its size would hold.
+  return departureOf(state, now, bytes, rateMbit, bucketBytes) === undefined ? undefined : now;
+}

@@ -9,6 +9,9 @@ export const directionSettings = z.object({
   burst: linkSettings.shape.burst.unwrap().nullable(),
   rateMbit: z.number().positive().nullable(),
   queueBytes: z.number().int().positive(),
+  bucketBytes: linkSettings.shape.bucketBytes.nullable(),
+  mtu: linkSettings.shape.mtu.nullable(),
+  gap: linkSettings.shape.gap.nullable(),
 });
 export type DirectionSettings = z.infer<typeof directionSettings>;
 
@@ -25,7 +28,7 @@ export function directionOf(link: LinkSettings): DirectionSettings {
 
 /** What a change of a link means for one direction: half of the round trip, the rest as it is. */
 export function directionChange(change: LinkChange): Partial<DirectionSettings> {
-  const { rttMs, jitterMs, loss, burst, rateMbit, queueBytes } = change;
+  const { rttMs, jitterMs, loss, burst, rateMbit, queueBytes, bucketBytes, mtu, gap } = change;
   return {
     ...(rttMs !== undefined && { delayMs: (rttMs ?? NOTHING.delayMs) / 2 }),
     ...(jitterMs !== undefined && { jitterMs: jitterMs ?? NOTHING.jitterMs }),
@@ -33,6 +36,9 @@ export function directionChange(change: LinkChange): Partial<DirectionSettings> 
     ...(burst !== undefined && { burst }),
     ...(rateMbit !== undefined && { rateMbit }),
     ...(queueBytes !== undefined && { queueBytes: queueBytes ?? NOTHING.queueBytes }),
+    ...(bucketBytes !== undefined && { bucketBytes }),
+    ...(mtu !== undefined && { mtu }),
+    ...(gap !== undefined && { gap }),
   };
 }
 

@@ -32,6 +32,19 @@ test("time in the queue comes on top of the delay", () => {
   expect([1, 2, 3].map(() => dueOf(way, 0, 1250, Math.random))).toEqual([11, 12, 13]);
 });
 
+test("a policer delays nothing, drops what exceeds its bucket, and refills at its rate", () => {
+  const way = direction({ rttMs: 0, rateMbit: 8, bucketBytes: 2000 });
+  const dues = [0, 0, 0, 1, 1].map((now) => dueOf(way, now, 1000, Math.random));
+  expect(dues).toEqual([0, 0, undefined, 1, undefined]);
+});
+
+test("packets above the MTU are dropped, and so is everything in a gap", () => {
+  const way = direction({ rttMs: 0, mtu: 1460, gap: { everyMs: 15_000, lastsMs: 1_000 } });
+  const passes = (now: number, bytes: number) => dueOf(way, now, bytes, Math.random) !== undefined;
+  expect([passes(2_000, 1460), passes(2_000, 1461)]).toEqual([true, false]);
+  expect([14_999, 15_000, 15_999, 16_000].map((now) => passes(now, 84))).toEqual([true, false, false, true]);
+});
+
 test("a full queue and loss are counted apart, and neither counts as delivered", () => {
   const way = direction({ rttMs: 0, rateMbit: 8, queueBytes: 2000, loss: 1 });
   for (let packet = 0; packet < 5; packet++) expect(dueOf(way, 0, 1000, Math.random)).toBeUndefined();
