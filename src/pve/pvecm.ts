@@ -53,7 +53,7 @@ export function joinCommand(join: {
 }
 
 /** The progress of `pvecm add`, according to its output. */
-export interface JoinOutput {
+interface JoinOutput {
   /** Whether the final success line was printed. Only that counts, because pvecm also exits with 0 after a failure. */
   readonly added: boolean;
 

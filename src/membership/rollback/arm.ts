@@ -85,6 +85,11 @@ async function arm(
   return armed;
 }
 
+/** Starts the rollback's timer again, so that it does not stop a run that is still at work. A failure does no harm. */
+export async function postponeGuard(writer: Writer): Promise<void> {
+  await writer.run(["systemctl", "restart", GUARD_TIMER], { timeoutMs: 15_000 }).catch(() => undefined);
+}
+
 /**
  * Copies the binary, because the one that is running may be on a USB stick, or be replaced by an upgrade. If /var is
  * mounted with noexec, the installed binary is used instead. A test run makes sure that the rollback can start it.

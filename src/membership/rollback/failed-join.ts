@@ -1,6 +1,6 @@
 import { messageOf } from "../../errors.ts";
 import type { Host } from "../../host/host.ts";
-import { pollUntil, withDeadline } from "../../host/run.ts";
+import { poll, pollUntil, withDeadline } from "../../host/run.ts";
 import { votesOf } from "../../links/index.ts";
 import { readMembership } from "../../model/membership.ts";
 import { writeState } from "../../model/records/access.ts";
@@ -15,7 +15,7 @@ import {
 } from "../../model/records/join-guard.ts";
 import { readCorosyncFiles } from "../../pve/node.ts";
 import { type ClusterStatus, sameName } from "../../pve/types.ts";
-import { disarmGuard } from "./arm.ts";
+import { disarmGuard, postponeGuard } from "./arm.ts";
 import { endUnits, restoreOutside } from "./restore.ts";
 
 export interface UndoSpec {
@@ -55,16 +55,27 @@ export async function undoJoin(host: Host, spec: UndoSpec, unit: string): Promis
   }
   const ended = await host
     .change({ what: "end what the join started", undo: "tailmox up" }, async (writer) => {
+      await postponeGuard(writer);
       await endUnits(writer, [unit]);
       if (state.hereTouched) await endUnits(writer, ["pve-cluster", "corosync"]);
     })
     .then(() => undefined, messageOf);
   if (ended !== undefined)
     return { message: `${state.message}\nNot rolled back: ${ended}`, manualFix: MANUAL_RESTORE };
-  const there = await rollBackCluster(spec, state.listed);
+  // A node whose /etc/pve hangs because of the join answers again only now, once it has formed a ring of its own.
+  const listed = state.listed ?? (await poll(ANSWER_MS, 2_000, () => readListed(spec)));
+  const there = await rollBackCluster(spec, listed);
   const here = await rollBackHost(host, spec.node, state.hereTouched);
   const key = there.manualFix ?? (await spec.revokeKey().then(() => undefined, messageOf));
   return { message: `${there.message}\n${here.message}`, manualFix: here.manualFix ?? key };
+}
+
+const ANSWER_MS = 45_000;
+
+/** Returns undefined if the node does not respond. */
+async function readListed(spec: UndoSpec): Promise<boolean | undefined> {
+  const cluster = await spec.readCluster().catch(() => undefined);
+  return cluster && isListed(cluster, spec);
 }
 
 /** Removes this host from the node list, and waits until the cluster is quorate without it. */
@@ -72,7 +83,7 @@ async function rollBackCluster(spec: UndoSpec, listed: boolean | undefined): Pro
   const { node, through } = spec;
   if (listed === undefined) {
     return {
-      message: `${through.name} did not respond, so it is unknown whether it still lists ${node}`,
+      message: `${through.name} did not respond, so it is unknown whether it still lists ${node}; a single node removes that entry by itself`,
       manualFix: `when ${through.name} responds again, run tailmox up here; it removes the stale entry first`,
     };
   }

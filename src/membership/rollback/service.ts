@@ -17,6 +17,7 @@ import {
 } from "../../model/records/join-guard.ts";
 import { digestPve, SYNC } from "../../pve/backups.ts";
 import { isQuorate } from "../../pve/corosync/runtime.ts";
+import { untilWritable } from "../../pve/files/probes.ts";
 import { CLUSTER_KEYS } from "../../pve/files/root-keys.ts";
 import { updatePveFile } from "../../pve/files/write.ts";
 import { readCorosyncFiles } from "../../pve/node.ts";
@@ -51,7 +52,7 @@ type Outcome = Pick<GuardReport, "outcome" | "files" | "differing" | "trouble">;
 
 async function keepOrRestore(writer: Writer, armed: Armed): Promise<Outcome> {
   // Once the join has succeeded, a missing quorum is no reason to restore: the other node may just be rebooting.
-  if (!(await isJoining(writer)) || (await isQuorateNode(writer))) {
+  if (!(await isJoining(writer)) || (await isWorkingNode(writer))) {
     await finishJoin(writer, armed);
     return { outcome: "kept", files: 0, differing: [] };
   }
@@ -107,6 +108,11 @@ export function commitIfJoined(outputOfPvecm: string): readonly Argv[] {
 /** Reports whether both corosync and pmxcfs see this host in a quorate cluster. */
 export async function isQuorateNode(reader: Reader): Promise<boolean> {
   return (await isQuorate(reader)) && (await tryReadMembers(reader))?.cluster?.quorate === true;
+}
+
+/** Quorum alone does not make a join succeed: on a path that drops large packets, /etc/pve then hangs on all nodes. */
+export async function isWorkingNode(writer: Writer): Promise<boolean> {
+  return (await isQuorateNode(writer)) && untilWritable(writer);
 }
 
 /**

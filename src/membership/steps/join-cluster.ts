@@ -8,13 +8,15 @@
 // The host moves through these states, which are recorded in /var/lib/tailmox/guard:
 //
 // - Joining: armed.json and the file `joining` exist. If pvecm fails, `undoJoin` rolls back the cluster and this host.
-//   If tailmox or the host dies, a timer runs `runGuard`, which restores this host unless it is a quorate node or is
-//   still unchanged. The next `up` then removes the entry that the cluster may have kept.
+//   If tailmox or the host dies, a timer runs `runGuard`, which restores this host unless it is a working node or is
+//   still unchanged. A single node then removes the host's entry itself (`awaitJoin`), because it has no quorum with
+//   it. In a larger cluster, the next `up` does.
 // - Joined: systemd removes `joining` as soon as pvecm reports success. From then on, nothing restores this host.
 // - Done: `up` has verified the cluster and disarmed the rollback. The backup is kept.
 
 import { UserError } from "../../errors.ts";
 import { timeSpan } from "../../format.ts";
+import { clock } from "../../host/clock.ts";
 import type { Host, HostKey, Writer } from "../../host/host.ts";
 import type { Step } from "../../host/step.ts";
 import { runInUnit, type UnitResult } from "../../host/transient.ts";
@@ -24,13 +26,21 @@ import type { RingPosition } from "../../model/peers.ts";
 import { AFTER_BOOT_S, AFTER_TIMEOUT_S, readArmed } from "../../model/records/join-guard.ts";
 import { linkPort } from "../../pve/corosync/conf.ts";
 import { syncDisk, untilProxmoxAnswers } from "../../pve/publish-address.ts";
-import { type JoinOutput, joinCommand, readJoinOutput } from "../../pve/pvecm.ts";
+import { joinCommand, readJoinOutput } from "../../pve/pvecm.ts";
 import { type ClusterNode, type ClusterStatus, isSameCluster } from "../../pve/types.ts";
 import type { ArchiveSurvey } from "../import/archives.ts";
 import { importIntoCluster, revertImport } from "../import/import.ts";
-import { armGuard, freezeServices, type GuardSpec, THAW, thawServices } from "../rollback/arm.ts";
+import {
+  armGuard,
+  freezeServices,
+  type GuardSpec,
+  postponeGuard,
+  THAW,
+  thawServices,
+} from "../rollback/arm.ts";
+import { awaitJoin, stopAwaitingJoin } from "../rollback/await-join.ts";
 import { isListed, type UndoSpec, undoJoin, untilRemoved } from "../rollback/failed-join.ts";
-import { AFTER_QUORUM_MS, commitIfJoined, finishJoin, isQuorateNode } from "../rollback/service.ts";
+import { AFTER_QUORUM_MS, commitIfJoined, finishJoin, isWorkingNode } from "../rollback/service.ts";
 import { acceptKey, prepareKeyRevocation, readRootKey, withdrawKey } from "./authorize.ts";
 
 export interface JoinSpec extends Omit<UndoSpec, "revokeKey"> {
@@ -97,26 +107,29 @@ async function join(host: Host, spec: JoinSpec, onProgress: (message: string) =>
   let joined: { readonly node: string } | false = false;
   try {
     const guests = await importIntoCluster(host, member, spec, onProgress);
-    const result = await host.change(
+    const isSingle = spec.lock.members().length === 1;
+    if (isSingle) await awaitJoin(member, spec);
+    const { result, hasJoined } = await host.change(
       { what: `pvecm add ${through.address}`, undo: "systemctl start tailmox-guard" },
       async (writer) => {
         await trustHostKey(writer, through.address, hostKey);
         await freezeServices(writer);
-        const result = await runPvecmAdd(writer, { ...spec, force: guests.length > 0 }, onProgress).finally(
-          () => thawServices(writer),
-        );
+        // pvecm gets more time once it has quorum.
+        const stopPostponing = clock.every(timeoutMs, () => void postponeGuard(writer));
+        const result = await runPvecmAdd(writer, { ...spec, force: guests.length > 0 }, onProgress)
+          .finally(stopPostponing)
+          .finally(() => thawServices(writer));
         await syncDisk(writer);
-        return result;
+        // pvecm exits with 0 even if it fails, so only its last line counts (docs/dev/facts/proxmox.md#join). A working
+        // node that lacks only its certificate is completed instead of being rolled back.
+        return { result, hasJoined: readJoinOutput(result.stdout).added || (await isWorkingNode(writer)) };
       },
     );
-    const output = readJoinOutput(result.stdout, result.stderr);
-    // pvecm exits with 0 even if it fails, so only its last line counts (docs/dev/facts/proxmox.md#join). A quorate node
-    // that lacks only its certificate is completed instead of being rolled back.
-    if (!output.added && !(await isQuorateNode(host))) {
-      throw await rollBack(host, { ...spec, revokeKey }, result, output, onProgress);
-    }
+    if (!hasJoined) throw await rollBack(host, { ...spec, revokeKey }, result, onProgress);
     joined = { node };
-    return `joined${await importRootKeys(host)}`;
+    const imported = await importRootKeys(host);
+    if (isSingle) await stopAwaitingJoin(member);
+    return `joined${imported}`;
   } finally {
     // This comes after the rollback, because /etc/pve may be read-only while the cluster still counts this host's vote.
     // If it fails, the grant's timer removes the key.
@@ -201,11 +214,12 @@ async function rollBack(
   host: Host,
   spec: JoinSpec & Pick<UndoSpec, "revokeKey">,
   result: UnitResult,
-  output: JoinOutput,
   onProgress: (message: string) => void,
 ): Promise<UserError> {
+  const output = readJoinOutput(result.stdout, result.stderr);
   onProgress(`stopped at "${output.stage}"; rolling back`);
   const undone = await undoJoin(host, spec, JOIN_UNIT);
+  if (undone.manualFix === undefined && spec.lock.members().length === 1) await stopAwaitingJoin(spec.member);
   // If the host may still be a node, its guests must stay in the cluster.
   const inCluster = undone.manualFix === undefined ? await revertImport(host, [spec.member]) : undefined;
   const there = inCluster === undefined ? "" : `\n${inCluster}`;

@@ -1,5 +1,6 @@
 import { UserError } from "../../errors.ts";
 import type { Host } from "../../host/host.ts";
+import { waitFor } from "../../host/run.ts";
 import { applySteps, type Plan } from "../../host/step.ts";
 import { agreed, type Progress } from "../../host/ui.ts";
 import { ownNameBack, readLostName } from "../../model/access/own-name.ts";
@@ -20,7 +21,13 @@ import { planInterruptedRenumbering } from "../import/restart.ts";
 import { planHalfRename, planInterruptedRename } from "../rename/unfinished.ts";
 import { disarmGuard } from "../rollback/arm.ts";
 import { isOff } from "../rollback/restore.ts";
-import { finishJoin, isQuorateNode, isUntouched } from "../rollback/service.ts";
+import {
+  AFTER_QUORUM_MS,
+  finishJoin,
+  isQuorateNode,
+  isUntouched,
+  isWorkingNode,
+} from "../rollback/service.ts";
 import { finishDissolving, unfinishedDissolving } from "../steps/dissolve-cluster.ts";
 import type { UpOptions, UpUi } from "./types.ts";
 
@@ -70,7 +77,7 @@ export async function releaseGuard(host: Host, { dryRun }: Options, progress: Pr
   if (armed) progress.note(`The configuration from before the join is backed up in ${armed.copies}`);
 }
 
-/** A quorate node is not rolled back. Its pvecm, which outlives tailmox, may still be writing keys and certificates. */
+/** A working node is not rolled back. Its pvecm, which outlives tailmox, may still be writing keys and certificates. */
 async function hasJoined(host: Host, armed: Armed, dryRun: boolean, progress: Progress): Promise<boolean> {
   if (!(await isQuorateNode(host))) return false;
   if (dryRun) return true;
@@ -78,9 +85,15 @@ async function hasJoined(host: Host, armed: Armed, dryRun: boolean, progress: Pr
     ? undefined
     : progress.phase("Join", "an earlier join is still running (usually 5 s more)");
   const change = { what: `finish the join to "${armed.cluster}"`, undo: "nothing" };
-  await host.change(change, (writer) => finishJoin(writer, armed));
-  phase?.ok(`an earlier run joined this host to "${armed.cluster}"`);
-  return true;
+  const isWorking = await host.change(change, async (writer) => {
+    await waitFor(AFTER_QUORUM_MS, 500, () => isOff(writer, armed.unit));
+    if (!(await isWorkingNode(writer))) return false;
+    await finishJoin(writer, armed);
+    return true;
+  });
+  if (isWorking) phase?.ok(`an earlier run joined this host to "${armed.cluster}"`);
+  else phase?.warn("/etc/pve accepts no changes");
+  return isWorking;
 }
 
 /** If the earlier run ended before pvecm changed anything, there is nothing to restore, and this run starts over. */

@@ -77,6 +77,12 @@ export const MEMBERSHIP_FILES: readonly Installed[] = [
     state: ARMED_STATE,
   },
   {
+    names: ["/var/lib/tailmox/await-join"],
+    purpose: "The script of `tailmox-await-join.service`",
+    createdBy: "`up` on the joining host",
+    removedBy: "The end of the join",
+  },
+  {
     names: ["/var/lib/tailmox/guard-report.json"],
     purpose: "The result of an automatic rollback",
     createdBy: "`tailmox-guard.service`",

@@ -122,7 +122,7 @@ export const PERMANENT_UNITS: readonly Units[] = [
   },
 ];
 
-/** The part of the registry with the units that exist only while an operation is unfinished. The first five survive a reboot. */
+/** The part of the registry with the units that exist only while an operation is unfinished. The first six survive a reboot. */
 export const TEMPORARY_UNITS: readonly Units[] = [
   {
     names: ["tailmox-stop-guests.service"],
@@ -136,6 +136,12 @@ export const TEMPORARY_UNITS: readonly Units[] = [
     sources: ["src/services/guard.ts"],
     purpose: "Roll back a join that does not succeed.",
     createdBy: "`up`",
+  },
+  {
+    names: ["tailmox-await-join.service"],
+    sources: ["src/membership/rollback/await-join.sh"],
+    purpose: "Gives a single node its quorum back if the joining host never arrives.",
+    createdBy: "`up` on the joining host",
   },
   {
     names: ["tailmox-rename.service"],

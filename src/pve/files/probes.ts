@@ -11,12 +11,13 @@ export async function tryWrite(writer: Writer): Promise<boolean> {
   return exitCode === 0;
 }
 
-/** Waits up to 20 s until /etc/pve accepts writes. pmxcfs takes a few seconds to notice that there is quorum. */
-export async function untilWritable(writer: Writer): Promise<void> {
+/** Returns whether /etc/pve accepts a write within 20 s. pmxcfs takes a few seconds to notice that there is quorum. */
+export async function untilWritable(writer: Writer): Promise<boolean> {
   const path = "/etc/pve/tailmox-quorum";
   const run = (...argv: [string, ...string[]]) => writer.run([...argv, path], { timeoutMs: 20_000 });
-  await waitFor(20_000, 500, async () => (await run("mkdir", "-p")).exitCode === 0);
+  const isWritable = await waitFor(20_000, 500, async () => (await run("mkdir", "-p")).exitCode === 0);
   await run("rmdir");
+  return isWritable;
 }
 
 /** Writes a file, lets `read` look for it on other nodes, and removes it. Throws if it cannot be written. */

@@ -1,6 +1,6 @@
 import { resolveIn } from "../../../src/model/hosts-file.ts";
 import { Database, MASTER_CONF } from "../database.ts";
-import type { Call, Program, SimNode, World } from "../world.ts";
+import { type Call, Exit, type Program, type SimNode, type World } from "../world.ts";
 import { bootState } from "./pve-guests.ts";
 import { routesOf } from "./routes.ts";
 import { isActive, startUnit, stopUnit } from "./systemd.ts";
@@ -21,6 +21,8 @@ export interface Joins {
   showsLans: boolean;
   /** A joining host's corosync reaches nobody, so `pvecm add` waits for quorum forever. */
   isCorosyncBlocked: boolean;
+  /** The joining host gets quorum, and then waits forever for the cluster's /etc/pve. */
+  hangsWithQuorum: boolean;
   freeBytes: number;
   /** The tasks that run on every host. */
   tasks: { upid: string; type: string; id: string }[];
@@ -39,7 +41,13 @@ export const hostState = () => ({
 
 /** Gives each host a root key that its own /etc/pve accepts. */
 export function simulateJoins(world: World): Joins {
-  const joins = { showsLans: false, isCorosyncBlocked: false, freeBytes: 1e10, tasks: [] };
+  const joins = {
+    showsLans: false,
+    isCorosyncBlocked: false,
+    hangsWithQuorum: false,
+    freeBytes: 1e10,
+    tasks: [],
+  };
   worlds.set(world, joins);
   for (const node of world.nodes) {
     node.write("/root/.ssh/id_rsa.pub", `${rootKeyOf(node)} root@${node.name}\n`);
@@ -67,6 +75,7 @@ function startTimer(node: SimNode, name: string, trigger: string): boolean {
   const text = node.read(`${UNITS}/${name}`) ?? "";
   const [seconds, unit] = [trigger, "Unit"].map((key) => new RegExp(`^${key}=(.*)$`, "m").exec(text)?.[1]);
   if (!seconds || !unit) return false;
+  stopUnit(node, name);
   startUnit(node, name, { argv: ["after", seconds, "systemctl", "start", unit], properties: new Map() });
   return true;
 }
@@ -137,6 +146,7 @@ async function add(call: Call, print: Print): Promise<void> {
   print("waiting for quorum...");
   while (!node.canWrite) await sleep(1_000);
   print("waiting for quorum...OK");
+  while (worlds.get(world)?.hangsWithQuorum) await sleep(1_000);
   await exec(["pvecm", "updatecerts"]);
   authorize(node, node);
   print(`successfully added node '${node.name}' to cluster.`);
@@ -184,6 +194,23 @@ async function systemctl({ node, args, sleep }: Call): Promise<string | undefine
   return "";
 }
 
+/** The outline of src/membership/rollback/await-join.sh, which await-join.test.ts runs. */
+async function awaitJoin({ node, exec, sleep }: Call): Promise<string> {
+  const [script, unit] = ["/var/lib/tailmox/await-join", "tailmox-await-join.service"];
+  const [, name = "", within] = /^node=(\S+) .*within=(\d+)/m.exec(node.read(script) ?? "") ?? [];
+  for (let waited = 0; node.read(`/etc/pve/nodes/${name}/pve-ssl.pem`) === undefined; waited += 5) {
+    if (waited >= Number(within) && !node.db.nodeNames.includes(name)) break;
+    if (waited >= Number(within) && node.ring.length === 1) {
+      await exec(["pvecm", "expected", "1"]);
+      await exec(["pvecm", "delnode", name]);
+    }
+    await sleep(5_000);
+  }
+  await exec(["systemctl", "disable", unit]);
+  for (const path of [`${UNITS}/${unit}`, script]) node.write(path, undefined);
+  return "";
+}
+
 const digestOf = (text: string) => new Bun.CryptoHasher("sha256").update(text).digest("hex");
 
 const PROGRAMS: Record<string, Program> = {
@@ -195,6 +222,7 @@ const PROGRAMS: Record<string, Program> = {
     return "";
   },
   "pvecm-in-unit": pvecmInUnit,
+  "await-join": awaitJoin,
   pmxcfs({ node }) {
     node.stopped.delete("pve-cluster");
     node.isLocalMode = true;
@@ -219,6 +247,11 @@ const PROGRAMS: Record<string, Program> = {
       .find("/etc/pve")
       .map((path) => `${digestOf(node.read(path) ?? "")}  ${path}\n`)
       .join(""),
+  mkdir({ world, node, args }) {
+    if (worlds.get(world)?.hangsWithQuorum && node.ring.length > 1 && args.at(-1)?.startsWith("/etc/pve/"))
+      throw new Exit("it hangs", 124);
+    return undefined;
+  },
   stat: ({ node, args }) => (args.at(-1) === AUTHKEY ? `${node.read(AUTHKEY)?.length}\n` : undefined),
   zgrep: ({ node, args }) => node.read(args.at(-1) ?? ""),
   getent: ({ node, args }) => `${resolve(node, args[1]) ?? ""}\n`,

@@ -12,6 +12,7 @@ import { tmpdir } from "node:os";
 import { dirname, join } from "node:path";
 import { Glob } from "bun";
 import { projectDir } from "../../../lab/paths.ts";
+import { fillIn } from "../../../src/host/script.ts";
 
 type Texts = Readonly<Record<string, string>>;
 
@@ -21,6 +22,8 @@ export interface Setup {
   /** The shell code of each mock program. */
   readonly programs?: Texts;
   readonly input?: string;
+  /** The values of the script's placeholders. */
+  readonly values?: Parameters<typeof fillIn>[1];
   /** Code that runs before the script, for example to replace Perl's own functions. */
   readonly prelude?: string;
 }
@@ -54,8 +57,9 @@ export function runScript(path: string, args: readonly string[], setup: Setup = 
         mode: 0o755,
       });
     // An ordinary file stands for a block device.
+    const source = readFileSync(join(projectDir, "src", path), "utf8");
     const script =
-      prelude + inside(readFileSync(join(projectDir, "src", path), "utf8")).replaceAll("[ -b ", "[ -f ");
+      prelude + inside(setup.values ? fillIn(source, setup.values) : source).replaceAll("[ -b ", "[ -f ");
     // The shell and Perl have it built in, so PATH cannot take it away.
     if (/^[^#\n]*(?<![\w-])kill\s/m.test(script)) throw new Error(`${path} could signal a real process`);
     const [program, ...before] = path.endsWith(".pl")
