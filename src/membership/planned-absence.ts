@@ -1,4 +1,6 @@
+import { applySteps, type Step } from "../host/step.ts";
 import { agreed, type Consent, type Ui } from "../host/ui.ts";
+import { isTailnetAddress } from "../ip.ts";
 import type { Cluster } from "../model/cluster.ts";
 import { resolveNode } from "../model/names.ts";
 import { catchUpFix, STAYS_BEHIND } from "../model/planned-absence.ts";
@@ -7,8 +9,9 @@ import { findNodeOrSite } from "../model/sites/arguments.ts";
 import { currentVoters, fencingWarnings, formatVoters, votesOfVoters } from "../model/votes.ts";
 import { HA_RESOURCES, hasHaResources } from "../pve/ha/resources.ts";
 import { findNode } from "../pve/membership.ts";
-import type { ClusterNode } from "../pve/types.ts";
+import type { ClusterNode, ClusterStatus } from "../pve/types.ts";
 import { fetchesAtBoot } from "./steps/corosync-drop-in.ts";
+import { planSmallMessages } from "./steps/message-size.ts";
 
 interface PlannedAbsenceOptions extends Consent {
   /** Nodes or sites. */
@@ -87,10 +90,11 @@ export async function setPlannedAbsence(
   const title = undo
     ? `expect ${names} to be online again, and raise an alert otherwise`
     : `mark ${names} as away: being offline raises no alert and is not reported as a problem`;
+  const first = undo ? [] : await planForReturn(cluster, status);
   const plan = {
     command: `${undo ? "back" : "away"} ${options.nodes.join(" ")}`,
     title: `Plan for "${status.name}"`,
-    steps: [{ title }],
+    steps: [...first, { title }],
     forecast:
       after.length === 0
         ? undefined
@@ -104,6 +108,7 @@ export async function setPlannedAbsence(
         : fencingWarnings(usesHa, voters),
   };
   if (!(await agreed(plan, options, ui))) return { outcome: "dry run", ...result };
+  if (first.length > 0) await applySteps(cluster.here, first, ui.progress);
   const back = `tailmox ${undo ? "away" : "back"} ${named.map(({ name }) => name).join(" ")}`;
   await state.update({ what: `write ${PLANNED_ABSENCE_FILE}`, undo: back }, (current) => {
     // Another run may have changed the marks of other nodes since the plan was made.
@@ -115,6 +120,19 @@ export async function setPlannedAbsence(
     return nodes.length > 0 ? { nodes } : undefined;
   });
   return { outcome: "changed", ...result };
+}
+
+/** A node may return behind another router. corosync is restarted only while no vote is missing. */
+async function planForReturn(cluster: Cluster, status: ClusterStatus): Promise<Step[]> {
+  if (status.presentVotes < status.expectedVotes) return [];
+  if (!status.members.every(({ link0 }) => isTailnetAddress(link0))) return [];
+  const reach = async ({ name, link0 }: ClusterNode) => {
+    const reached = await cluster.tryNode({ name, address: link0 });
+    return reached.kind === "host" ? reached.host : reached.kind;
+  };
+  return planSmallMessages(status, cluster.here, reach, (work, onProgress) =>
+    cluster.withLock("is restarting corosync", work, { onProgress }),
+  );
 }
 
 const FENCED =

@@ -3,7 +3,8 @@
  * whose queue is smaller, the message never arrives and /etc/pve hangs on all nodes. With `netmtu`, a message is one
  * packet, so each packet that arrives is progress (docs/dev/facts/corosync.md#small-router-queues).
  *
- * corosync reads that key only when it starts. A new cluster gets it while it has one node, and any other before a join.
+ * corosync reads that key only when it starts. A new cluster gets it while it has one node. Any other gets it
+ * before a join, or before a node goes away, which may return behind another router.
  */
 
 import { UserError } from "../../errors.ts";
@@ -14,21 +15,20 @@ import { openCluster } from "../../model/cluster.ts";
 import { editTotem, parseSections } from "../../pve/corosync/conf.ts";
 import { LOCAL_CONF } from "../../pve/corosync/files.ts";
 import { readQuorum, restartCorosync, sendsLargeMessages } from "../../pve/corosync/runtime.ts";
-import { tryWrite } from "../../pve/files/probes.ts";
+import { untilWritable } from "../../pve/files/probes.ts";
 import { syncDisk } from "../../pve/publish-address.ts";
 import type { ClusterStatus } from "../../pve/types.ts";
-import type { JoinLock } from "./join-cluster.ts";
 import type { ReachNode } from "./node-names.ts";
 
 /** With its headers, a message of this size fits into one packet at a `knet_mtu` of 1200. */
 export const SMALL_MESSAGES = { netmtu: 1080 } as const;
 
-/** Plans the change for a cluster that is about to be joined. A node that is offline gets it when it boots. */
+/** Plans the change for an existing cluster. A node that is offline gets it when it boots. */
 export async function planSmallMessages(
   status: ClusterStatus,
   member: Host,
   reach: ReachNode,
-  lock: Pick<JoinLock, "take" | "release">,
+  withLock: (work: () => Promise<void>, onProgress: (message: string) => void) => Promise<void>,
 ): Promise<Step[]> {
   const reached = await Promise.all(status.members.filter(({ online }) => online).map(reach));
   const all = reached.filter((one) => typeof one !== "string");
@@ -38,10 +38,9 @@ export async function planSmallMessages(
   const step: Step = {
     name: "message size",
     title: `make corosync send small messages, and restart it on ${nodes.map(({ name }) => name).join(", ")}`,
-    why: "a home router may drop its large ones, and the join would hang; guests keep running",
+    why: "a home router may drop its large ones, and /etc/pve would hang; guests keep running",
     usually: "usually 15 s for each node",
     do: async (_, onProgress) => {
-      await lock.take(onProgress);
       const cluster = openCluster(member);
       const work = async () => {
         await cluster.corosync.untilUnlocked(onProgress);
@@ -54,7 +53,7 @@ export async function planSmallMessages(
           await startSmallMessages(node);
         }
       };
-      await cluster.ha.withDisarmed(onProgress, work).finally(lock.release);
+      await withLock(() => cluster.ha.withDisarmed(onProgress, work), onProgress);
       return "done";
     },
   };
@@ -75,7 +74,7 @@ export async function startSmallMessages(node: Host): Promise<void> {
     await restartCorosync(writer);
     return waitFor(RETURN_MS, 500, async () => {
       const now = await readQuorum(writer);
-      return now?.quorate === true && now.totalVotes >= votes && (await tryWrite(writer));
+      return now?.quorate === true && now.totalVotes >= votes && (await untilWritable(writer));
     });
   });
   if (!isBack) throw notBack(node, `is not back ${RETURN_MS / 1000} s after a restart of corosync`);

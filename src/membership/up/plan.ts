@@ -324,7 +324,10 @@ async function allSteps(decision: PlannedDecision, input: PlanInput): Promise<St
     // The join creates a new certificate anyway (docs/dev/facts/proxmox.md#name-and-address).
     publishAddress({ node, address, renewCertificate: false }),
     ...(await planExtraLinks(cluster, shell, reach, plainLock)),
-    ...(await planSmallMessages(cluster, shell, reach, plainLock)),
+    ...(await planSmallMessages(cluster, shell, reach, async (work, onProgress) => {
+      await plainLock.take(onProgress);
+      await work().finally(plainLock.release);
+    })),
     armGuardStep(
       { node, cluster: cluster.name, unit: JOIN_UNIT, joinTimeoutMs, program: ownProgram() },
       lock,

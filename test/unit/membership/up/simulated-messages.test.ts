@@ -1,4 +1,5 @@
 import { expect, test } from "bun:test";
+import { setPlannedAbsence } from "../../../../src/membership/planned-absence.ts";
 import { MASTER_CONF } from "../../../sim/database.ts";
 import { corosyncStart } from "../../../sim/node.ts";
 import { type Simulator, simulate } from "../../../sim/simulator.ts";
@@ -69,3 +70,15 @@ test("a dry run plans the restart and changes nothing", () =>
     expect(sim.output.join("\n")).toContain("restart it on pve1, pve2");
     expect(sim.node("pve1").read(MASTER_CONF)).not.toContain("netmtu");
   }));
+
+test.each([
+  ["gets small messages before a node is carried elsewhere", undefined, ["pve1", "pve2", "pve3"]],
+  ["is not restarted by away while a node is offline", "pve3", []],
+])("an older cluster %s", (_, offline, expected) =>
+  withOlderCluster(3, async (sim) => {
+    if (offline) await sim.crash(offline);
+    const options = { nodes: ["pve3"], undo: false, yes: true, dryRun: false };
+    const result = await sim.run("pve1", (cluster, ui) => setPlannedAbsence(cluster, options, ui));
+    expect([result.spare, withSmallMessages(sim)]).toEqual([["pve3"], expected]);
+  }),
+);
