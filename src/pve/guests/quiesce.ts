@@ -3,6 +3,7 @@ import { bytesOf } from "../../host/bytes.ts";
 import type { Argv, Host, Reader } from "../../host/host.ts";
 import { transientArgv } from "../../host/transient.ts";
 import { thinFailure } from "../../storage/thin/programs.ts";
+import { mayFreeze } from "./agent.ts";
 import { volumesOf } from "./config.ts";
 import { usesFuse } from "./fuse.ts";
 import { configPath, type GuestSetup } from "./guest.ts";
@@ -53,7 +54,7 @@ export function whileQuiesced(
     sha1,
     disks: disks.length,
     attached: attached.length,
-    agent: guest.settings.has("agent"),
+    agent: mayFreeze(guest),
     fuse: usesFuse(guest),
     seconds,
     command,

@@ -28,6 +28,7 @@ import {
   sourceIsFull,
   wouldGetFull,
 } from "../../../model/storages/space.ts";
+import { ignoresFreezeOption } from "../../../pve/guests/agent.ts";
 import { isSet } from "../../../pve/guests/config.ts";
 import { byBootOrder } from "../../../pve/guests/guest.ts";
 import { datasetsIn } from "../../../pve/guests/storage.ts";
@@ -212,7 +213,10 @@ class Placer implements Placement {
     const guest = replicatedGuest(one.guest, config, name);
     if (!this.isAgreed(one)) throw notOptedIn();
     // A guest whose job ended with its node has been replicated before, with the owner's knowledge.
-    if (guest.plan.mayHang && !one.record.lost.some(isRestorable)) throw new MayHang(name);
+    const isNew = !one.record.lost.some(isRestorable);
+    if (isNew && guest.plan.mayHang) throw mayHang(name);
+    if (isNew && guest.plan.kind === "zfs" && (await ignoresFreezeOption(source, one.guest)))
+      throw wouldBeFrozen(name);
     if (!(await cached(this.online, name, () => this.cluster.isOnline(name)))) throw offline(name);
     const job = findJob(config, { guest: guest.id, target: name });
     if (job) throw unfinishedJob(job.id, source.name);
@@ -290,13 +294,25 @@ function unfinishedJob(job: string, node: string): UserError {
 }
 
 /** The owner is meant to decide, so this is no reason for an alert. */
-export class MayHang extends UserError {
-  constructor(node: string) {
-    super("E_COPY_GUEST", MAY_HANG, {
-      likely: "Proxmox warns that freezing a container with a FUSE mount can deadlock",
-      fix: `if it mounts nothing with FUSE, or if you accept that risk: tailmox replicate VMID ${node}`,
-    });
-  }
+export class HarmfulFreeze extends UserError {}
+
+function mayHang(node: string): UserError {
+  return new HarmfulFreeze("E_COPY_GUEST", MAY_HANG, {
+    likely: "Proxmox warns that freezing a container with a FUSE mount can deadlock",
+    fix: `if it mounts nothing with FUSE, or if you accept that risk: tailmox replicate VMID ${node}`,
+  });
+}
+
+function wouldBeFrozen(node: string): UserError {
+  return new HarmfulFreeze(
+    "E_COPY_GUEST",
+    "each replication run would freeze it, although you have turned that off",
+    {
+      likely:
+        "before Proxmox VE 9.2, the agent's option freeze-fs-on-backup does not apply to replication on ZFS",
+      fix: `update its node to Proxmox VE 9.2, or if you accept the freezes: tailmox replicate VMID ${node}`,
+    },
+  );
 }
 
 function noTemplate(template: string, node: string): UserError {

@@ -12,7 +12,7 @@ import { isSameSite, siteOf } from "../../../model/sites/sites.ts";
 import { systemDiskOf } from "../../../pve/guests/config.ts";
 import { isThin } from "../../../storage/volume-names.ts";
 import { unfrozenSyncs } from "./fuse.ts";
-import { isWanted, MayHang, type Placement } from "./place.ts";
+import { HarmfulFreeze, isWanted, type Placement } from "./place.ts";
 import { type ClusterView, isRestorable, type Survey, type Surveyed } from "./survey.ts";
 
 /** In `what`, GUESTS stands for "guests 100, 104", BECAUSE introduces a reason, and in `fix`, VMID stands for "100 104". */
@@ -118,7 +118,7 @@ function gap(
       slot === system && dataset !== undefined && (!isThin(dataset) || settings.get(REPLICATE_THIN)),
   );
   const codes = errors.map(({ code }) => code);
-  const isDeliberate = errors.some((error) => error instanceof MayHang);
+  const isDeliberate = errors.some((error) => error instanceof HarmfulFreeze);
   // Once a copy of its backup has arrived, that promise has alerts of its own.
   const isBackedUp = copies.some(
     ({ guest, from, last }) => guest === one.guest.id && from === one.guest.home && last,

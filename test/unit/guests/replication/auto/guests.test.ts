@@ -6,6 +6,7 @@ import { UPGRADE_RECORD } from "../../../../../src/model/records/upgrade.ts";
 import { AUTO_REPLICATE, REPLICATE_WINDOW } from "../../../../../src/model/settings/keys.ts";
 import { applySettings } from "../../../../../src/settings/apply.ts";
 import { withMark } from "../../../../../src/testbed/vms.ts";
+import { setVersion } from "../../../../sim/programs/guest-identity.ts";
 import { JOBS } from "../../../../sim/programs/replication.ts";
 import { volumeOn } from "../../../../sim/programs/zfs.ts";
 import { killAtEachChange, simulate } from "../../../../sim/simulator.ts";
@@ -280,6 +281,20 @@ test("damaged records stop what is automatic, but not what the owner asks for", 
     await sim.run("pve1", replicate());
     await untilIdle(sim);
     expect(jobs(sim)).toEqual(["100-0 pve2"]);
+  }));
+
+test("a VM that Proxmox's job would freeze against its option waits for a release that respects it", () =>
+  withAuto(async (sim) => {
+    setVersion(sim.node("pve1"), "8.4.14");
+    await sim.addGuest("100", { config: "agent: 1,freeze-fs-on-backup=0\n" });
+    await sim.addGuest("101", { config: "agent: 1\n" });
+    expect(await settle(sim)).toMatchObject([
+      { id: "not-replicated", level: "advice", fix: expect.stringContaining("Proxmox VE 9.2") },
+    ]);
+    expect(jobs(sim)).toEqual(["101-0 pve3"]);
+    setVersion(sim.node("pve1"), "9.2.11");
+    expect(await settle(sim)).toEqual([]);
+    expect(jobs(sim)).toHaveLength(2);
   }));
 
 test("a container with FUSE is left out without an alert, until the owner follows the advice", () =>

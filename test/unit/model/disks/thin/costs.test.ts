@@ -39,6 +39,12 @@ test.each([
   ["efidisk0: local-lvm:vm-100-disk-8\ntpmstate0: local-lvm:vm-100-disk-9\n", { disks: 1, attached: 1 }],
   ["unused0: local-lvm:vm-100-disk-8\nide2: none,media=cdrom\n", { disks: 1, attached: 1 }],
   ["scsi1: local-lvm:vm-100-disk-8,replicate=0\nagent: 1\n", { disks: 1, attached: 2, agent: true }],
+  ["agent: 1,freeze-fs-on-backup=0\n", { agent: false }],
+  ["agent: enabled=1,freeze-fs=off\n", { agent: false }],
+  ["agent: guest-fsfreeze=No,enabled=1\n", { agent: false }],
+  ["agent: 1\n\n[PENDING]\nagent: 1,freeze-fs-on-backup=0\n", { agent: false }],
+  ["agent: 0,freeze-fs=1\n", { agent: false }],
+  ["agent: 1,fstrim_cloned_disks=0,freeze-fs-on-backup=1\n", { agent: true }],
   ["virtio0: local-lvm:vm-100-disk-8\n", { disks: 2, attached: 2, agent: false }],
 ])("a VM with %j beside its system disk counts as having %j for a pause", (config, expected) =>
   simulate(THIN, async (sim) => {
