@@ -8,6 +8,7 @@ import type { ReplicaFacts } from "../../model/disks/replicas.ts";
 import { readClusterFacts } from "../../model/guests/cluster-facts.ts";
 import { replicaNodes } from "../../model/placement/checks/unreplicated.ts";
 import { readNodeFacts } from "../../model/placement/node-facts.ts";
+import { replicatedDisks } from "../../model/protection-plan/plan.ts";
 import { planSnippets } from "../../model/replicas/snippets.ts";
 import { sameSiteWarnings } from "../../model/sites/layout.ts";
 import { parseSections } from "../../pve/files/section-file.ts";
@@ -43,7 +44,8 @@ export async function planOutcome(
   const kept = facts.jobs.filter(
     ({ id }) => !replicas.some(({ guest, job }) => id.startsWith(`${guest.id}-`) && id !== job?.id),
   );
-  const sent = replicas.flatMap(({ disks }) => disks);
+  // The run that brings a new disk also updates the others.
+  const sent = replicas.flatMap(({ guest }) => replicatedDisks(guest.plan));
   const protections = homes.flatMap((home) => {
     const copies = [...home.files].filter(([volid]) => snippets.copied.has(`${target.name} ${volid}`));
     const future = { ...withReplicas(present, sent), files: new Map([...present.files, ...copies]) };

@@ -121,7 +121,11 @@ export function withReplicas<Node extends NodeFacts>(
   disks: readonly { readonly dataset: string }[],
 ): Node {
   if (!node.datasets && !disks.some(({ dataset }) => isThin(dataset))) return node;
-  const sent = disks.map(({ dataset }) => [dataset, { syncedMs: clock.now(), isLocked: false }] as const);
+  const syncedMs = clock.now();
+  const sent = disks.map(
+    ({ dataset }) =>
+      [dataset, { syncedMs, isLocked: node.datasets?.get(dataset)?.isLocked ?? false }] as const,
+  );
   return { ...node, datasets: new Map([...(node.datasets ?? []), ...sent]) };
 }
 

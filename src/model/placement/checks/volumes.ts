@@ -84,10 +84,10 @@ export function checkVolumes(context: Context): Source {
     checkPresentDisk(context, disk);
   const times = disks.flatMap(({ presence }) => (typeof presence === "number" ? presence : []));
   const isUneven = new Set(times).size > 1;
+  // While the guest's node answers, the run may still be busy, as it is for hours with a new disk.
+  const run = context.options.home ? "has not reached all disks yet" : "was interrupted";
   if (isUneven)
-    context.remarks.add(
-      "its last replication run was interrupted, so its disks are from different points in time",
-    );
+    context.remarks.add(`its last replication run ${run}, so its disks are from different points in time`);
   if (times.length === 0) return { kind: "shared" };
   return { kind: "replica", syncedMs: Math.min(...times), ...(isUneven && { isUneven }) };
 }
