@@ -76,7 +76,7 @@ const failoverFlags = {
     "disk-space":
       "restore a backup although its disks would not fit if they were full. A storage that runs full can damage every guest on it",
     "missing-data":
-      "start guests without a disk, bind mount, hookscript or snippet that the new node lacks. Their services may then write to an empty mount point",
+      "start guests without a disk, bind mount, hookscript or snippet that the new node lacks, or without a hookscript that refuses the start. Their services may then write to an empty mount point",
     "whole-disk": "let --delete also destroy whole disks, which may exist nowhere else",
   }),
   rehearse: ["--test", "test failover: boot isolated clones of the replicas or backups, then delete them"],
@@ -85,7 +85,10 @@ const failoverFlags = {
     "with --test: how long a guest may take to boot (default: 3m)",
     duration("1s", "1h").optional(),
   ],
-  skipHookscripts: ["--skip-hookscripts", "with --test: start the clones without their hookscripts"],
+  skipHookscripts: [
+    "--skip-hookscripts",
+    "with --test: run no hookscript, even if test-failover-hookscripts is on",
+  ],
   // The old name of --boot-timeout, where a number without a unit means seconds.
   wait: ["--wait <TIME>", "", duration("1s", "1h", "s").optional()],
   kept: [

@@ -32,8 +32,6 @@ import {
   type TestResult,
   testResultOf,
 } from "../model/records/scheduled-tests.ts";
-import { TEST_HOOKSCRIPTS } from "../model/settings/keys.ts";
-import { readSettings } from "../model/settings/settings.ts";
 import { hasCurrentFiles, untilMembershipChanges } from "../model/splits/current-files.ts";
 import { isScheduledVmid } from "../model/test-failovers.ts";
 import { findSetup, type GuestSetup, readSetup } from "../pve/guests/guest.ts";
@@ -175,7 +173,6 @@ async function boot(
   const options = {
     waitMs,
     mustEnd,
-    skipHookscripts: (await readSettings(here)).peek(TEST_HOOKSCRIPTS) !== true,
     firstVmid: await firstVmidOf(cluster),
   };
   const results: GuestResult[] = [];

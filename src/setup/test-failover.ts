@@ -67,10 +67,8 @@ export const testStage: Stage = {
     const failed = [];
     for (const [name, { nodes, guests }] of outagesOf(facts, ready)) {
       if (!guests.some((guest) => untested.includes(guest))) continue;
-      // As in a scheduled test, no hookscript runs, because it could affect the real guests.
       const how = {
         waitMs: options.bootTimeout ?? BOOT_MS,
-        skipHookscripts: true,
         // An isolated clone can do no damage without its data, and the result says what it lacked.
         acceptRisks: [...options.acceptRisks, MISSING_DATA],
         all: false,

@@ -72,9 +72,18 @@ export function assertStartable(node: SimNode, id: string): void {
   for (const [source = "", , , options = ""] of wordsOf(settings.get("lxc.mount.entry")))
     if (source.startsWith("/") && !options.split(",").includes("optional") && !node.has(source))
       refuse(`startup for container '${id}' failed: Failed to mount "${source}"`);
+  for (const key of ["lxc.hook.pre-start", "lxc.hook.pre-mount", "lxc.hook.mount", "lxc.hook.autodev"])
+    for (const words of wordsOf(settings.get(key)))
+      if (failsOn(node, words)) refuse(`startup for container '${id}' failed: Failed to run ${key}`);
   for (const [kind = "", , first, count] of wordsOf(settings.get("lxc.idmap")))
     if (!mayMap(node, kind, Number(first), Number(first) + Number(count)))
       refuse(`startup for container '${id}' failed: new${kind}idmap: ${kind}id range not allowed`);
+}
+
+/** A hook fails if its program consists of `exit 1`, or if it is about an NVIDIA card that the node lacks. */
+function failsOn(node: SimNode, words: readonly string[]): boolean {
+  const isForCard = words.some((word) => word.includes("nvidia"));
+  return isForCard ? !node.read(HARDWARE)?.includes(" 10de:") : node.read(words[0] ?? "") === "exit 1";
 }
 
 function mayMap(node: SimNode, kind: string, first: number, end: number): boolean {

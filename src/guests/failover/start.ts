@@ -29,6 +29,7 @@ import { byBootOrder, configPath, type GuestSetup, readSetup } from "../../pve/g
 import { listRunning } from "../../pve/membership.ts";
 import type { ClusterConfig, PveNode } from "../../pve/nodes.ts";
 import { finishRestore, readOwnRestore } from "../from-backup/restore-finish.ts";
+import { startOrDoWithout } from "./bare-start.ts";
 import { settleBeforeStart } from "./cards.ts";
 import { dropPartialSync, goBackAfterFailover } from "./plan/from-point.ts";
 
@@ -48,11 +49,12 @@ export function startSteps(
   toStart: readonly string[],
   points: ReadonlyMap<string, string>,
   failures: Failures = new Map(),
+  acceptRisks: readonly string[] = [],
 ): Step[] {
   return [
     ...(toAdjust.length > 0 ? [adjustGuests(cluster, toAdjust, toStart, failures)] : []),
     ...(points.size > 0 ? [goBack(cluster, points, failures)] : []),
-    ...(toStart.length > 0 ? [startGuests(cluster, toStart, failures)] : []),
+    ...(toStart.length > 0 ? [startGuests(cluster, toStart, failures, acceptRisks)] : []),
   ];
 }
 
@@ -114,7 +116,12 @@ function goBack(cluster: Cluster, points: ReadonlyMap<string, string>, failures:
   };
 }
 
-function startGuests(cluster: Cluster, ids: readonly string[], failures: Failures): Step {
+function startGuests(
+  cluster: Cluster,
+  ids: readonly string[],
+  failures: Failures,
+  acceptRisks: readonly string[],
+): Step {
   return {
     name: "start",
     title: `start ${formatGuests(ids)}${ids.length > 1 ? ", in boot order" : ""}`,
@@ -133,7 +140,8 @@ function startGuests(cluster: Cluster, ids: readonly string[], failures: Failure
         const work = async (next: (typeof ready)[number]) => {
           onProgress(next.guest.title);
           try {
-            await start(cluster, next.node, next.guest);
+            const warning = await start(cluster, next.node, next.guest, acceptRisks);
+            if (warning) warnings.push({ warning });
             if (next !== ready.at(-1)) await clock.sleep(startupOf(next.guest).upMs);
           } catch (error) {
             failures.set(next.guest.id, reasonOf(error));
@@ -245,19 +253,30 @@ async function prepare(
   }
 }
 
-async function start(cluster: Cluster, node: PveNode, guest: GuestSetup): Promise<void> {
+/** Returns a warning if the guest has started only without some of its settings. */
+async function start(
+  cluster: Cluster,
+  node: PveNode,
+  guest: GuestSetup,
+  acceptRisks: readonly string[],
+): Promise<string | undefined> {
   // A live restore starts its VM itself. If it has just failed, a start would boot the incomplete disks.
-  if ((await readOwnRestore(cluster, guest))?.live) return;
+  if ((await readOwnRestore(cluster, guest))?.live) return undefined;
   // The lock of a guest that runs already belongs to a task on its new node.
-  if ((await listRunning(node)).includes(guest.id) && (await cluster.guests.isRunning(node, guest))) return;
+  if ((await listRunning(node)).includes(guest.id) && (await cluster.guests.isRunning(node, guest)))
+    return undefined;
   if (hasBreakableLock(guest)) await cluster.guests.unlock(node, guest);
   if (guest.settings.has("vmgenid"))
     await node.change({ what: `give guest ${guest.id} a new generation ID`, undo: "nothing" }, (writer) =>
       updatePveFile(writer, configPath(guest, node.name), (text) => text && withNewGeneration(text)),
     );
+  return startOrDoWithout(cluster, node, guest.id, () => failureOfStart(cluster, node, guest), acceptRisks);
+}
+
+async function failureOfStart(cluster: Cluster, node: PveNode, guest: GuestSetup): Promise<unknown> {
   const failure = await cluster.guests.start(node, guest).catch((error: unknown) => error);
   // Asking Proxmox costs another start of Perl, so it only decides the doubtful cases.
-  if (failure === undefined && (await listRunning(node)).includes(guest.id)) return;
-  if (await cluster.guests.isRunning(node, guest)) return;
-  throw failure ?? new Error(`${guest.title} stopped right after its start`);
+  if (failure === undefined && (await listRunning(node)).includes(guest.id)) return undefined;
+  if (await cluster.guests.isRunning(node, guest)) return undefined;
+  return failure ?? new Error(`${guest.title} stopped right after its start`);
 }

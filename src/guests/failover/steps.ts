@@ -102,7 +102,7 @@ export async function failoverSteps(
     ...(toStart.length + byHa.length > 0
       ? [endImports(cluster, remaining, nodes, [...toStart, ...byHa.map(({ guest }) => guest.id)])]
       : []),
-    ...startSteps(cluster, [...new Set(toAdjust)], toStart, points, failures),
+    ...startSteps(cluster, [...new Set(toAdjust)], toStart, points, failures, allowances?.acceptRisks),
     // This comes last, because copying tailmox over a slow link must not delay the guests.
     ...(await partSteps(
       protectionPart,

@@ -87,7 +87,7 @@ export async function planBeside(
       `to see its files: tailmox restore ${point.guest} ${point.name} --mount`,
     );
   const volumes = cloneVolumes({ id, tool }, "-disk-", disks, config, node);
-  const { text, untried } = cloneConfig({ id: point.guest, tool, settings }, id, volumes, true);
+  const { text, untried } = cloneConfig({ id: point.guest, tool, settings }, id, volumes);
   const own = new Map([["tags", `${NO_POINTS_TAG};${NO_REPLICA_TAG}`]]);
   if (tool === "qm") own.set("name", `restored-${point.guest}`);
   const wanted = heading(point) + withSettings(text, own);

@@ -21,6 +21,8 @@ import {
   testResultOf,
 } from "../../model/records/scheduled-tests.ts";
 import { allowIdMap } from "../../model/replicas/id-maps.ts";
+import { TEST_HOOKSCRIPTS } from "../../model/settings/keys.ts";
+import { readSettings } from "../../model/settings/settings.ts";
 import { findVersion } from "../../model/versions/choose.ts";
 import { cloneVersion, cloneVolumes } from "../../model/versions/clone.ts";
 import { cloneConfig, isClone, ownDisks, testGuestOf } from "../../model/versions/clone-config.ts";
@@ -69,6 +71,7 @@ export const CLONES_ARE_ISOLATED =
 
 interface CloneOptions {
   readonly waitMs: number;
+  /** It overrides the setting test-failover-hookscripts. */
   readonly skipHookscripts?: boolean;
   /** The clone gets the first free VMID from this one on. */
   readonly firstVmid?: number;
@@ -156,7 +159,10 @@ export async function testFailovers(
     ...testable.map((one) => testGuest(cluster, one, options, guests)),
   ];
   if (steps.length + guests.length === 0) return reports();
-  const losses = [CLONES_ARE_ISOLATED, ...formatHookscripts(testable, options)];
+  const losses = [
+    CLONES_ARE_ISOLATED,
+    ...formatHookscripts(testable, await runsHookscripts(cluster, options)),
+  ];
   // The test asks for the same consent as the failover, so that it does not pass for a guest that would be left.
   const risks = dataRisks(testable, options);
   const plan = { command: options.command, title: `Plan: test a failover of ${node}`, steps, losses, risks };
@@ -216,12 +222,17 @@ function updateScheduled(cluster: Cluster, guests: readonly GuestResult[]): Prom
     );
 }
 
-function formatHookscripts(testable: readonly Planned[], { skipHookscripts }: TestOptions): string[] {
+/** A hookscript runs as root, and can affect the real guests, so no test runs one unless the owner has chosen that. */
+async function runsHookscripts({ here }: Cluster, { skipHookscripts }: CloneOptions): Promise<boolean> {
+  return !skipHookscripts && (await readSettings(here)).peek(TEST_HOOKSCRIPTS) === true;
+}
+
+function formatHookscripts(testable: readonly Planned[], areRun: boolean): string[] {
   const ids = testable.filter((one) => adjustedSettings(one).has("hookscript")).map(({ guest }) => guest.id);
   if (ids.length === 0) return [];
   return [
-    skipHookscripts
-      ? `No hookscript is run, so the test does not show whether ${formatGuests(ids)} would fail at one.`
+    !areRun
+      ? `No hookscript is run, so the test does not show whether ${formatGuests(ids)} would fail at one. To run them as root in every test: tailmox config set ${TEST_HOOKSCRIPTS.key} on`
       : `!! Proxmox runs the hookscript of ${formatGuests(ids)} as root when the clone starts and stops, with the ` +
         "clone's VMID. Whatever the script does can affect the node and the real guests. To prevent that, add --skip-hookscripts.",
   ];
@@ -302,16 +313,16 @@ async function bootReplica(
   cluster: Cluster,
   guest: GuestSetup,
   { node: target, point }: Planned,
-  { skipHookscripts, firstVmid = FIRST_TEST_VMID }: CloneOptions,
+  options: CloneOptions,
   boot: Boot,
 ): Promise<void> {
   const config = await cluster.config();
-  let number = firstVmid;
+  let number = options.firstVmid ?? FIRST_TEST_VMID;
   while (config.homes.has(String(number))) number += 1;
   const clone = { ...guest, id: String(number) };
   const disks = clonedDisks(config, guest.settings);
   const volumes = cloneVolumes(clone, TEST_INFIX, disks, config, target);
-  const { text, untried } = cloneConfig(guest, clone.id, volumes, skipHookscripts);
+  const { text, untried } = cloneConfig(guest, clone.id, volumes, await runsHookscripts(cluster, options));
   const host = await cluster.node(target);
   // The configuration is written first, so that the next test finds whatever a killed one has left behind.
   await editPveFile(host, configPath(clone, host.name), `make guest ${clone.id}`, (old) => old ?? text, UNDO);
@@ -342,7 +353,7 @@ async function bootRestored(
       Object.entries(record.disks ?? {}).map(([key, { from, size }]) => [key, { volid: from, size }]),
     );
     const volumes = new Map([...disks].map(([key, { volid }]) => [key, volid]));
-    const { text, untried } = cloneConfig(guest, clone.id, volumes, options.skipHookscripts);
+    const { text, untried } = cloneConfig(guest, clone.id, volumes, await runsHookscripts(cluster, options));
     await editPveFile(host, configPath(clone, host.name), `isolate guest ${clone.id}`, () =>
       withRestoredDisks(text, disks),
     );

@@ -15,6 +15,7 @@ import { type Assessment, type AssessOptions, dataTimeOf, isRisky, withoutData }
 import { Context } from "./checks/context.ts";
 import { checkCpuCount, checkDefaultArch, checkKvm, checkMachine, checkMemory } from "./checks/cpu.ts";
 import { checkBootDevice } from "./checks/devices.ts";
+import { checkHostCode } from "./checks/files.ts";
 import { checkKey } from "./checks/keys.ts";
 import { checkSpace } from "./checks/space.ts";
 import { checkAvoided, checkHa, checkProperties } from "./checks/state.ts";
@@ -41,6 +42,7 @@ export function assessGuest(
     for (const check of [checkDefaultArch, checkCpuCount, checkMachine]) check(context);
   for (const [key, value] of context.settings) checkKey(context, key, value);
   if (guest.tool === "qm") for (const check of [checkKvm, checkBootDevice]) check(context);
+  checkHostCode(context);
   checkMemory(context);
   checkSpace(context, source);
   checkProperties(context);

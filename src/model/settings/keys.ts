@@ -231,7 +231,7 @@ export const TEST_FAILOVER: Setting<string> = {
 
 export const TEST_HOOKSCRIPTS: Setting<boolean> = {
   key: "test-failover-hookscripts",
-  meaning: "Whether scheduled test failovers run the guests' hookscripts: on or off.",
+  meaning: "Whether test failovers run the guests' hookscripts, as root: on or off.",
   byDefault: "off",
   schema: onOrOff,
 };

@@ -5,8 +5,9 @@ import { isCloudInit, isImage, type Settings, volumesOf } from "../../pve/guests
 import { withSettings } from "../../pve/guests/edit-config.ts";
 import { withNewGeneration } from "../../pve/guests/generation.ts";
 import type { GuestSetup } from "../../pve/guests/guest.ts";
+import { isContained } from "../../pve/guests/host-settings.ts";
 import { withoutUid } from "../../pve/guests/uid.ts";
-import { keyIs, volumeRole } from "../../pve/traits/config-keys.ts";
+import { keyIs } from "../../pve/traits/config-keys.ts";
 import { guestOfDisk, isCloudInitName, TEST_INFIX } from "../../storage/volume-names.ts";
 import { isTestVmid } from "../records/scheduled-tests.ts";
 
@@ -42,14 +43,13 @@ export function ownDisks(settings: Settings) {
 /**
  * Returns the text for a clone whose VMID is `id`, and the keys that it cannot have because they reach outside it, such as
  * devices, host directories and raw arguments, or because tailmox does not know whether they do.
- * `volumes` has the clone's volume for each of `ownDisks`, by key. The
- * hookscript may reach outside as well, but only running it shows whether it lets the guest start.
+ * `volumes` has the clone's volume for each of `ownDisks`, by key.
  */
 export function cloneConfig(
   guest: Pick<GuestSetup, "id" | "tool" | "settings">,
   id: string,
   volumes: ReadonlyMap<string, string>,
-  skipHookscripts = false,
+  keepsHookscript = false,
 ): { readonly text: string; readonly untried: readonly string[] } {
   const settings = new Map<string, string>();
   const untried: string[] = [];
@@ -62,9 +62,8 @@ export function cloneConfig(
     // With this option, QEMU discards what the clone writes to the image.
     else if (volume && isImage(volume) && !volume.isCdrom)
       settings.set(key, `${value.replace(/,snapshot=\w+/, "")},snapshot=1`);
-    else if (keyIs(key, "contained") || (volume && isImage(volume)) || isVirtual(key, value))
-      settings.set(key, value);
-    else if (key === "hookscript" && !skipHookscripts) settings.set(key, value);
+    else if (isContained(key, value) || (volume && isImage(volume))) settings.set(key, value);
+    else if (key === "hookscript" && keepsHookscript) settings.set(key, value);
     else if (!keyIs(key, "incidental")) untried.push(key);
   }
   const order = /order=([^,]+)/.exec(settings.get("boot") ?? "")?.[1];
@@ -73,10 +72,4 @@ export function cloneConfig(
   else if (bootable) settings.delete("boot");
   if (guest.tool === "qm") settings.set("name", `rehearsal-of-${guest.id}`);
   return { text: withoutUid(withNewGeneration(withSettings("", settings.set("tags", TAG)))), untried };
-}
-
-/** An empty drive, a serial socket, or a USB port for SPICE. */
-function isVirtual(key: string, value: string): boolean {
-  if (volumeRole(key) === "drive") return /^(?:file=)?none,/.test(value);
-  return /^(?:serial\d+ socket$|usb\d+ (?:host=)?spice\b)/.test(`${key} ${value}`);
 }

@@ -13,6 +13,8 @@ export type VolumeRole = "drive" | "firmware" | "mount" | "unused" | "memory";
 type KeyTrait =
   /** It affects nothing but the guest, so a clone can have it. Any other key might reach the host. */
   | "contained"
+  /** It has the node run a program as root, or hands raw options to QEMU or LXC. */
+  | "hostCode"
   /** It has no part in whether a guest without a network starts. */
   | "incidental"
   /** It describes the saved memory of a hibernated VM or of a snapshot. */
@@ -59,7 +61,7 @@ const COMMON: readonly Row[] = [
   ["parent", { traits: ["incidental", "ofData"] }],
   ["unusedN", { ...INCIDENTAL, volume: "unused" }],
   ["arch", { ...CONTAINED, need: "arch" }],
-  ["hookscript", { traits: ["namesFile"], need: "hookscript" }],
+  ["hookscript", { traits: ["namesFile", "hostCode"], need: "hookscript" }],
   ["lock", { traits: ["incidental", "ofData"], need: "unlocked" }],
   ["netN", { traits: ["incidental", "newerProperties"], need: "bridge" }],
   ["template", { traits: ["ofData"], need: "noTemplate" }],
@@ -81,7 +83,7 @@ const VM: readonly Row[] = [
   ["affinity", { ...CONTAINED, need: "affinity" }],
   ["allow-ksm", { ...CONTAINED, need: "release9" }],
   ["amd-sev intel-tdx", { ...CONTAINED, need: "confidential" }],
-  ["args", { need: "args" }],
+  ["args", { traits: ["hostCode"], need: "args" }],
   ["cicustom", { traits: ["contained", "namesFile"], need: "snippets" }],
   ["cpu", { traits: ["contained", "newerProperties"], need: "cpuModel" }],
   ["hostpciN", { traits: ["nodeBound", "passthrough", "onBus", "noLiveMigration"], need: "pci" }],
@@ -107,8 +109,9 @@ const CONTAINER: readonly Row[] = [
   ["lxc.cgroup.cpuset.cpus lxc.cgroup2.cpuset.cpus", { ...CONTAINED, need: "cpuset" }],
   ["lxc.cgroup.cpuset.mems lxc.cgroup2.cpuset.mems", { ...CONTAINED, need: "cpuset" }],
   // The hook "start" runs inside the container.
-  ["lxc.hook.start lxc.hook.version lxc.hook.clone lxc.hook.destroy", {}],
-  ["lxc.hook.* lxc.include lxc.mount.fstab lxc.seccomp.profile", { need: "file" }],
+  ["lxc.hook.start lxc.hook.version", CONTAINED],
+  ["lxc.hook.clone lxc.hook.destroy", {}],
+  ["lxc.hook.* lxc.include lxc.mount.fstab lxc.seccomp.profile", { traits: ["hostCode"], need: "file" }],
   ["lxc.net.*", { ...INCIDENTAL, need: "rawNetwork" }],
   ["lxc.apparmor.profile", { ...CONTAINED, need: "appArmorProfile" }],
   ["lxc.cgroup.devices.* lxc.cgroup2.devices.*", {}],

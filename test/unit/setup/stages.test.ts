@@ -322,12 +322,12 @@ test("a test failover that fails is reported, and offered again", () =>
     expect(await runSetup(sim, { skip })).toMatchObject({ "test-failover": "done" });
   }));
 
-test("the test failover runs no hookscript, and allows the time of --boot-timeout", () =>
+test("the test failover allows the time of --boot-timeout", () =>
   simulate(PAIR, async (sim) => {
     using tests = spyOn(testFailover, "testFailovers");
     await sim.addGuest("100", { replicas: ["pve2"] });
     await runSetup(sim, { skip: only("test-failover"), bootTimeout: 600_000 });
-    expect(tests.mock.calls[0]?.[1]).toMatchObject({ skipHookscripts: true, waitMs: 600_000 });
+    expect(tests.mock.calls[0]?.[1]).toMatchObject({ waitMs: 600_000 });
   }));
 
 test("without ZFS and without the copies of backups, it leads to a backup storage at another site", () =>

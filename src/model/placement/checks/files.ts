@@ -3,12 +3,14 @@
 import { listed } from "../../../format.ts";
 import { unix } from "../../../host/unix-text.ts";
 import { isCloudInit, volumesOf } from "../../../pve/guests/config.ts";
+import { hostSettings } from "../../../pve/guests/host-settings.ts";
 import type { Snippet } from "../../../pve/guests/snippets.ts";
 import { snippetsOf } from "../../../pve/guests/snippets.ts";
 import { isAvailableOn, isShared } from "../../../pve/guests/storage.ts";
 import { isRecoveredByHa } from "../../../pve/ha/rules.ts";
 import { propertiesOn } from "../../disks/properties.ts";
 import { missingIdLines } from "../../replicas/id-maps.ts";
+import { TEST_HOOKSCRIPTS } from "../../settings/keys.ts";
 import type { Check, Context } from "./context.ts";
 import { whyNotPath } from "./devices.ts";
 import { moveAdvice, whyStorageIsLost, whyStorageIsSilent } from "./storages.ts";
@@ -97,17 +99,50 @@ export const checkArgs: Check = (context, key, value) => {
     context.omitHardware(key, `its args pass through a device of ${context.origin}`);
   else if (!context.isOrigin) {
     // Most options mean the same on every node, but a CPU model may ask for features that this one lacks.
-    const findings = unix(/-cpu\s+["']?(?!host\b|max\b)\w/).test(value) ? context.unknowns : context.remarks;
-    findings.add(`tailmox cannot check whether its args work on ${name}`);
+    const why = `tailmox cannot check whether its args work on ${name}`;
+    if (unix(/-cpu\s+["']?(?!host\b|max\b)\w/).test(value)) context.unknowns.add(why);
+    else if (context.isPlanned) context.remarks.add(why);
   }
 };
 
 /** LXC's hooks and included files. A hook may be a whole command line, of which only the program is checked. */
 export const checkRawFile: Check = (context, key, value) => {
+  const { name, hardware } = context.node;
+  // LXC itself brings the hook for these cards, so the file is on every node (docs/dev/facts/proxmox.md#hooks-of-lxc).
+  const lacksCard =
+    hardware && !context.isOrigin && ![...hardware.pci.values()].some(({ id }) => id.startsWith(NVIDIA));
+  const needsCard = (line: string) =>
+    lacksCard === true && key.startsWith("lxc.hook.") && /nvidia/i.test(line);
   const whyNot = (line: string) =>
-    line.startsWith("/") && whyNotPath(context, line.split(unix(/\s/))[0] ?? "", true);
-  omitLines(context, key, value, whyNot, () => "script", `copy that file to ${context.node.name}`);
+    needsCard(line)
+      ? `${name} has no NVIDIA card for its ${key}`
+      : line.startsWith("/") && whyNotPath(context, firstWord(line), true);
+  const kindOf = (lines: readonly string[]) => (lines.every(needsCard) ? "device" : "script");
+  const fix = value.split("\n").some(needsCard)
+    ? `install such a card and its driver in ${name}`
+    : `copy that file to ${name}`;
+  omitLines(context, key, value, whyNot, kindOf, fix, (line) =>
+    needsCard(line) ? "its NVIDIA card" : firstWord(line),
+  );
 };
+
+const NVIDIA = "10de:";
+
+/** Says what a failover does if code that no test has run fails on the node. Call this after the checks of the keys. */
+export function checkHostCode(context: Context): void {
+  const { guest, node, cluster, settings, adjustments } = context;
+  if (context.isPlanned || context.isOrigin) return;
+  const isTested = (key: string) => key === "hookscript" && cluster.settings.peek(TEST_HOOKSCRIPTS) === true;
+  const isKept = (key: string) => !adjustments.has(key) || adjustments.get(key)?.value !== undefined;
+  const untried = hostSettings({ tool: guest.tool, settings }).filter(
+    ({ key, isCode }) => isCode && isKept(key) && !isTested(key),
+  );
+  for (const [isVital, some] of Map.groupBy(untried, (one) => one.isVital))
+    context.remarks.add(
+      `its ${listed(some.map(({ key }) => key))} may prevent the start on ${node.name}, and a failover then ` +
+        (isVital ? "needs --accept-risk missing-data to do without" : "starts it without"),
+    );
+}
 
 /** Any other profile has to be installed and loaded on the node. */
 export const checkAppArmorProfile: Check = (context, _, profile) => {
@@ -145,6 +180,10 @@ export const checkMountEntries: Check = (context, key, value) => {
     );
 };
 
+function firstWord(line: string): string {
+  return line.split(unix(/\s/))[0] ?? "";
+}
+
 function omitLines(
   context: Context,
   key: string,
@@ -152,6 +191,7 @@ function omitLines(
   whyNot: (line: string) => string | false | undefined,
   kindOf: (omitted: readonly string[]) => "script" | "device" | "data",
   fix: string,
+  nameOf = firstWord,
 ): void {
   const lines = value.split("\n").map((line) => ({ line, why: whyNot(line) }));
   const omitted = lines.filter(({ why }) => why).map(({ line }) => line);
@@ -160,7 +200,7 @@ function omitLines(
     kind: kindOf(omitted),
     key,
     value: lines.flatMap(({ line, why }) => (why ? [] : line)).join("\n") || undefined,
-    summary: `without ${omitted.map((line) => line.split(unix(/\s/))[0]).join(", ")}`,
+    summary: `without ${[...new Set(omitted.map(nameOf))].join(", ")}`,
     why: lines.flatMap(({ why }) => why || []).join(", and "),
     fix,
   });

@@ -1,6 +1,9 @@
 import { describe, expect, test } from "bun:test";
+import { formatState } from "../../../../src/host/state-file.ts";
 import type { Ui } from "../../../../src/host/ui.ts";
 import type { Cluster } from "../../../../src/model/cluster.ts";
+import { SETTINGS_STATE } from "../../../../src/model/records/settings.ts";
+import { TEST_HOOKSCRIPTS } from "../../../../src/model/settings/keys.ts";
 import { cloneConfig } from "../../../../src/model/versions/clone-config.ts";
 import { parseGuestConfig } from "../../../../src/pve/guests/config.ts";
 import { killAtEachChange, type Simulator, simulate } from "../../../sim/simulator.ts";
@@ -130,7 +133,6 @@ scsi1: /dev/disk/by-id/x,shared=1
     text: `boot: order=scsi0
 cicustom: user=local:snippets/user.yaml
 cores: 4
-hookscript: local:snippets/h
 ide0: local:iso/loader.iso,size=150M,snapshot=1
 ide1: local:iso/setup.iso,media=cdrom
 ide2: zfs:vm-99-cloudinit,media=cdrom
@@ -140,7 +142,7 @@ serial1: socket
 tags: tailmox-rehearsal
 vcpus: 2
 `,
-    untried: ["hostpci0", "args", "serial0", "scsi1"],
+    untried: ["hostpci0", "args", "hookscript", "serial0", "scsi1"],
   });
 });
 
@@ -168,11 +170,21 @@ test("a clone that boots does not pass if a setting that it lacks could not be c
 describe("a hookscript", () => {
   const CLONE = "/etc/pve/nodes/pve2/qemu-server/999999000.conf";
 
-  async function addHooked(sim: Simulator, scriptOnTarget = "exit 0"): Promise<void> {
+  async function addHooked(sim: Simulator, scriptOnTarget = "exit 0", setting = "on"): Promise<void> {
+    const settings = setting ? { [TEST_HOOKSCRIPTS.key]: setting } : {};
+    sim.node("pve1").write(SETTINGS_STATE.path, formatState(SETTINGS_STATE, { settings }));
     sim.node("pve1").write("/var/lib/vz/snippets/hook", "exit 0");
     sim.node("pve2").write("/var/lib/vz/snippets/hook", scriptOnTarget);
     await sim.addGuest("100", { replicas: ["pve2"], config: "hookscript: local:snippets/hook\n" });
   }
+
+  test("does not run unless the owner has chosen that", () =>
+    simulate({}, async (sim) => {
+      await addHooked(sim, "exit 1", "");
+      expect((await sim.run("pve2", rehearse()))?.guests).toMatchObject([
+        { ok: true, words: expect.stringContaining("not tried: hookscript") },
+      ]);
+    }));
 
   test("is announced before the question", () =>
     simulate({}, async (sim) => {
