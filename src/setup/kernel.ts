@@ -33,9 +33,7 @@ export async function offerKernel(context: Context): Promise<KernelOutcome | und
     return undefined;
   };
   const kernels = await readKernels(host);
-  if (kernels.ownChoice !== undefined)
-    return goOn(`You have chosen what it boots (${kernels.ownChoice}), so an update alone will not help.`);
-  if (!obstacle.comesWithUpdates || !(guide || context.isDryRun)) return goOn();
+  if (kernels.ownChoice || !obstacle.comesWithUpdates || !(guide || context.isDryRun)) return goOn();
 
   let steps: Step[] = [];
   const unknown = await obstacleOf(async () => {

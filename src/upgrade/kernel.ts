@@ -4,23 +4,21 @@
  * removed once the node is back in the cluster (docs/dev/facts/proxmox.md#reboots).
  */
 import { UserError } from "../errors.ts";
+import { type BootChoice, NEXT_BOOT_PIN, readBootChoices, UNPIN } from "../host/boot-choice.ts";
 import type { Host, Reader, Writer } from "../host/host.ts";
 import { type Failure, runOrThrow } from "../host/run.ts";
 import { readState } from "../host/state-file.ts";
-import { unix } from "../host/unix-text.ts";
 import { writeState } from "../model/records/access.ts";
 import { type KernelTrial, TRIAL_STATE } from "../model/records/upgrade.ts";
 
 const TOOL = "/usr/sbin/proxmox-boot-tool";
-const PIN = "/etc/kernel/proxmox-boot-pin";
-const NEXT_BOOT_PIN = "/etc/kernel/next-boot-pin";
 
 export interface Kernels {
   readonly running: string;
   /** The newest installed kernel, if it is newer than the running one. */
   readonly newer: string | undefined;
   /** What the owner has told the boot loader to boot. tailmox leaves that alone. */
-  readonly ownChoice: string | undefined;
+  readonly ownChoice: BootChoice | undefined;
   /** Whether the running kernel can be made the fallback. */
   readonly hasFallback: boolean;
   readonly trial: KernelTrial | undefined;
@@ -28,14 +26,10 @@ export interface Kernels {
 
 /** Throws E_STATE_FILE if the record of a trial cannot be read. */
 export async function readKernels(host: Reader): Promise<Kernels> {
-  const firstLine = async (path: string) => (await host.text(path))?.split("\n")[0]?.trim() || undefined;
-  const [uname, boot, tool, pin, nextPin, grub = "", trial] = await Promise.all([
+  const [uname, boot, tool, trial] = await Promise.all([
     runOrThrow(host, ["uname", "-r"], failure, { timeoutMs: 20_000 }),
     host.list("/boot"),
     host.run(["stat", "--dereference", TOOL], { timeoutMs: 20_000 }),
-    firstLine(PIN),
-    firstLine(NEXT_BOOT_PIN),
-    host.text("/etc/default/grub"),
     readState(host, TRIAL_STATE),
   ]);
   const running = uname.stdout.trim();
@@ -43,15 +37,11 @@ export async function readKernels(host: Reader): Promise<Kernels> {
   // Debian's kernels may be installed beside Proxmox's, with higher numbers.
   const family = installed.filter((kernel) => !running.endsWith("-pve") || kernel.endsWith("-pve"));
   const newest = [running, ...family].sort((a, b) => a.localeCompare(b, "en", { numeric: true })).at(-1);
-  const grubDefault =
-    [...grub.matchAll(unix(/^GRUB_DEFAULT=["']?([ -~]*?)["']?[ \t]*$/gm))].at(-1)?.[1] || "0";
+  const [ownChoice] = await readBootChoices(host, trial);
   return {
     running,
     newer: newest === running ? undefined : newest,
-    ownChoice:
-      (nextPin === trial?.kernel ? undefined : nextPin) ??
-      (pin === trial?.fallback ? undefined : pin) ??
-      (grubDefault === "0" ? undefined : `GRUB_DEFAULT=${grubDefault}`),
+    ownChoice,
     // stat exits with 1 for a missing file. Any other failure is left for the tool itself to report.
     hasFallback: tool.exitCode !== 1 && installed.includes(running),
     trial,
@@ -108,8 +98,6 @@ export async function endTrial(host: Host, bootId: string): Promise<UserError | 
     fix: `on ${host.name}, journalctl -b -1 shows the previous boot. To try the new kernel again: ${UNPIN}`,
   });
 }
-
-const UNPIN = "proxmox-boot-tool kernel unpin && proxmox-boot-tool refresh";
 
 /** On hosts that boot from an ESP, pins take effect only with a refresh. */
 async function refresh(writer: Writer): Promise<void> {

@@ -13,7 +13,7 @@ import { quorumRisk } from "./health.ts";
 import { planEvacuation } from "./migrations.ts";
 import { assertNoPendingNetwork, controlServerRisk } from "./network.ts";
 import { findNeededGuests, routerRisks } from "./routers.ts";
-import { isKernel, readUpdates, restartsTailscale, staysOnKernel, type Updates } from "./updates.ts";
+import { isKernel, readUpdates, restartsTailscale, type Updates } from "./updates.ts";
 
 /** What the upgrade would do on one node. */
 export interface NodePlan extends Updates {
@@ -92,7 +92,7 @@ export async function planNode(
 function kernelNotes(name: string, { packages, kernels, reboots }: Updates): string[] {
   const { newer, ownChoice, hasFallback, running } = kernels;
   if (!packages.some(isKernel) && (newer === undefined || !reboots)) return [];
-  if (ownChoice !== undefined) return [`${name} keeps the kernel that you have chosen (${ownChoice}).`];
+  if (ownChoice !== undefined) return [`${name} keeps the kernel that you have chosen (${ownChoice.what}).`];
   return hasFallback
     ? [`${name} boots its new kernel on trial; ${running} stays the default until the node is back.`]
     : [`!! ${name} cannot fall back to ${running}: that kernel or proxmox-boot-tool is not installed.`];
@@ -100,12 +100,11 @@ function kernelNotes(name: string, { packages, kernels, reboots }: Updates): str
 
 /** Why a node is not up to date even after its upgrade. It is empty if the node is up to date. */
 export function remainingUpdates({ heldBack, packages, kernels }: Updates): string[] {
-  const hasNewer = kernels.newer !== undefined || packages.some(isKernel);
+  const { newer, ownChoice } = kernels;
+  const missesNewer = (newer !== undefined && newer !== ownChoice?.kernel) || packages.some(isKernel);
   return [
     ...(heldBack.length > 0 ? [`apt keeps back ${heldBack.join(", ")} (see apt-mark showhold)`] : []),
-    ...(hasNewer && staysOnKernel(kernels)
-      ? [`kernel ${kernels.running} is pinned (see proxmox-boot-tool kernel list)`]
-      : []),
+    ...(missesNewer && ownChoice ? [`${ownChoice.what} (to end that: ${ownChoice.undo})`] : []),
   ];
 }
 

@@ -189,7 +189,8 @@ export async function needsReboot(host: Reader, kernels: Kernels): Promise<boole
   const { stdout } = await runOrThrow(host, LIST_REBOOT_REASONS, failure, { timeoutMs: 30_000 });
   const reasons = plain(stdout).split("\n").filter(Boolean);
   const isOtherKernel = (reason: string) =>
-    reason.startsWith("vmlinuz-") && reason !== `vmlinuz-${kernels.running}`;
+    (reason.startsWith("vmlinuz-") || isKernel({ name: reason, from: null, to: "" })) &&
+    !reason.includes(kernels.running);
   // After a power failure the new kernel may date from before this boot, and so be missing from the reasons.
   return (
     kernelToTry(kernels) !== undefined ||
@@ -199,7 +200,7 @@ export async function needsReboot(host: Reader, kernels: Kernels): Promise<boole
 
 /** The owner has pinned the running kernel, so a reboot would not bring another one. */
 export function staysOnKernel({ ownChoice, running }: Kernels): boolean {
-  return ownChoice === running;
+  return ownChoice?.kernel === running;
 }
 
 /** A restarted tailscaled needs the control server, just as a boot does. */

@@ -1,3 +1,4 @@
+import { adviceToRelease } from "../../host/boot-choice.ts";
 import type { Reader } from "../../host/host.ts";
 import { commandFailed, runOrThrow } from "../../host/run.ts";
 import { trim } from "../../host/unix-text.ts";
@@ -20,14 +21,21 @@ export async function thinObstacles(host: Reader): Promise<ThinObstacle[]> {
   const isCertain = isFixed === false;
   const isVersion8 = /^(?:5\.|6\.(?:[0-8]|11)\.)|bpo12/.test(release);
   const [series, first] = isVersion8 ? ["6.8", "6.8.12-31"] : ["7.0", "7.0.12"];
-  const older = /^6\.11\.|bpo12/.test(release) ? ", which you select with proxmox-boot-tool kernel pin" : "";
+  const [installed, beforehand] = await Promise.all([
+    host.list("/boot"),
+    adviceToRelease(host, series, isSafeForThin),
+  ]);
+  // The boot loader prefers the highest version, and the later series for Proxmox VE 8 lack the fix.
+  const isOutranked =
+    isVersion8 && [release, ...installed].some((name) => /^(?:vmlinuz-)?6\.11\.|bpo12/.test(name));
+  const older = isOutranked ? ", which you select with proxmox-boot-tool kernel pin" : "";
   return [
     {
       kind: "kernel",
       isCertain,
-      comesWithUpdates: release.endsWith("-pve") && older === "",
+      comesWithUpdates: release.endsWith("-pve") && older === "" && beforehand === "",
       what: `the kernel ${release} of ${host.name} ${isCertain ? "has" : "may have"} a bug that can damage a thin pool with snapshots (CVE-2026-46107)`,
-      fix: `on ${host.name}, run: apt update && apt install proxmox-kernel-${series}; then reboot into ${first} or a later ${series} kernel${older}. ${WITHOUT_SUBSCRIPTION}`,
+      fix: `${beforehand}on ${host.name}, run: apt update && apt install proxmox-kernel-${series}; then reboot into ${first} or a later ${series} kernel${older}. ${WITHOUT_SUBSCRIPTION}`,
     },
   ];
 }

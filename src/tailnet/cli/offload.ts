@@ -1,6 +1,7 @@
 /** Finds the hosts on which bulk transfers are reported to go wrong (docs/dev/facts/tailscale.md#kernel-70). */
 
 import { z } from "zod";
+import { adviceToRelease } from "../../host/boot-choice.ts";
 import type { Reader } from "../../host/host.ts";
 import { parseJson } from "../../host/json.ts";
 import { unix } from "../../host/unix-text.ts";
@@ -21,8 +22,7 @@ const knobsJson = z.object({ NeverGSOEqualTail: z.boolean(), DisableUDPGSO: z.bo
 /** On kernel 7.0, whatever Tailscale does not report counts as affected. */
 export async function readOffloadFault(host: Node): Promise<OffloadFault | undefined> {
   const { name } = host;
-  const [kernel, patch] =
-    /^7\.0\.(\d+)-\d+-pve/.exec((await host.run(["uname", "-r"], BRIEFLY)).stdout) ?? [];
+  const [kernel] = /^7\.0\.\d+-\d+-pve/.exec((await host.run(["uname", "-r"], BRIEFLY)).stdout) ?? [];
   if (kernel === undefined) return undefined;
   const [version, control, devices, defaults = ""] = await Promise.all([
     host.run(["tailscale", "version"], BRIEFLY),
@@ -42,13 +42,17 @@ export async function readOffloadFault(host: Node): Promise<OffloadFault | undef
       fix: `make sure that you can reboot ${name} without its network. To avoid the suspected cause, add the line TS_DEBUG_DISABLE_UDP_GSO=true to ${DEFAULTS} there, and reboot it`,
     };
   }
-  if (Number(patch) >= 12 || knobs?.NeverGSOEqualTail) return undefined;
+  if (isFixed(kernel) || knobs?.NeverGSOEqualTail) return undefined;
   return {
     id: "offload-loss",
     what: `${name} may lose packets and send very slowly over Tailscale`,
     why: `With some network cards, its kernel ${kernel} corrupts UDP packets, and Tailscale does not report its workaround as active.`,
-    fix: "update to kernel 7.0.12-1-pve or later: tailmox upgrade",
+    fix: `${await adviceToRelease(host, "7.0", isFixed)}update to kernel 7.0.12-1-pve or later: tailmox upgrade`,
   };
+}
+
+function isFixed(kernel: string): boolean {
+  return kernel.localeCompare("7.0.12", "en", { numeric: true }) >= 0;
 }
 
 /** The warnings for a plan in which these hosts transfer a lot of data. */

@@ -17,6 +17,7 @@ export const PENDING = "/var/lib/apt/pending";
 /** One line for each reason to reboot. */
 export const REBOOT_REQUIRED = "/run/reboot-required.pkgs";
 export const BOOT_ID = "/proc/sys/kernel/random/boot_id";
+export const DPKG_STATUS = "/var/lib/dpkg/status";
 const RELEASE = "/proc/sys/kernel/osrelease";
 
 const INSTALL_MS = 30_000;
@@ -73,6 +74,12 @@ function install(node: SimNode): void {
 }
 
 export const overrides: Record<string, Program> = {
+  "dpkg-query": ({ node, args }) =>
+    args.length === 3 && args[2]?.startsWith(`\${db:Status-Want}`)
+      ? [...(node.read(DPKG_STATUS) ?? "").matchAll(/^Package: (.*)\nStatus: (\w+)/gm)]
+          .map(([, name, want]) => `${want} ${name}\n`)
+          .join("")
+      : undefined,
   env: ({ args }) => (args.join(" ").startsWith("LC_ALL=C apt-get update") ? "" : undefined),
   uname: ({ node, args }) => (args[0] === "-r" ? `${kernelOf(node)}\n` : undefined),
   "systemd-run"({ world, node, args }) {
@@ -105,6 +112,15 @@ export const overrides: Record<string, Program> = {
 
 export const programs: Record<string, Program> = {
   "list-updates.sh": ({ node }) => `Offered 9.2.11\n${node.read(PENDING) ?? ""}`,
+  "apt-mark"({ node, args: [verb, name] }) {
+    if (verb !== "unhold") return undefined;
+    node.write(
+      DPKG_STATUS,
+      node.read(DPKG_STATUS)?.replace(`${name}\nStatus: hold`, `${name}\nStatus: install`),
+    );
+    return "";
+  },
+  "update-grub": () => "",
   "list-own-versions.sh": () => "Architecture amd64\n",
   "list-reboot-reasons.sh": ({ node }) => node.read(REBOOT_REQUIRED) ?? "",
   "control-addresses.sh": () => "",

@@ -51,6 +51,15 @@ describe("a new kernel", () => {
     expectUntouched(sim);
   });
 
+  scenario("causes no reboot if GRUB_DEFAULT names the running one, and is reported", async (sim) => {
+    const entry = `Advanced options for Proxmox VE GNU/Linux>Proxmox VE GNU/Linux, with Linux ${OLD_KERNEL}`;
+    sim.node("pve2").write("/etc/default/grub.d/old.cfg", `GRUB_DEFAULT="${entry}"\n`);
+    expect((await upgrade(sim)).notUpToDate[0]?.reasons.join()).toContain(
+      "grub.d/old.cfg chooses the kernel",
+    );
+    expectUntouched(sim);
+  });
+
   for (const [path, text] of [
     [PIN, OLD_KERNEL],
     [NEXT_PIN, OLD_KERNEL],

@@ -68,6 +68,7 @@ export class PoolWatcher {
   private readonly counted = new Map<string, number>();
   private troubledSinceMs = new Map<string, number>();
   private kernel: readonly PoolWatch["kernel"][] | undefined;
+  private kernelReadMs = 0;
   private listed: { readonly key: string; readonly listing: ThinListing } | undefined;
   private thresholds:
     | { readonly key: string; readonly atMs: number; readonly byPool: ReadonlyMap<string, Threshold> }
@@ -174,7 +175,11 @@ export class PoolWatcher {
     const { here } = this.cluster;
     const stored = usableState(THIN_POOLS_STATE, await here.text(THIN_POOLS_STATE.path));
     const before = stored?.thinPools ?? [];
-    this.kernel ??= await thinObstacles(here).catch(() => undefined);
+    // The advice depends on the owner's pins, whereas a safe kernel stays until the next boot.
+    if (!this.kernel || (this.kernel.length > 0 && clock.monotonic() - this.kernelReadMs >= SETTINGS_MS)) {
+      this.kernel = await thinObstacles(here).catch(() => this.kernel);
+      this.kernelReadMs = clock.monotonic();
+    }
     const next = await this.readPools(before).then(
       (thinPools) => ({ thinPools, kernel: thinPools.length > 0 ? this.kernel?.[0] : undefined }),
       (error: unknown) => ({ thinPools: before, error: reasonOf(error) }),
