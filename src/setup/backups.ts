@@ -35,8 +35,11 @@ export const backupsStage: Stage = {
     }
     const lacking = needingBackup.filter(isUnprotected);
     const lost = `${formatGuests(idsOf(lacking))} would be lost with ${homesOf(lacking)}`;
+    const offer = facts.settings.get(BACKUP_COPIES)
+      ? "the archives need a thin volume"
+      : "your backup job is not daily";
     if (await hasOffer(setup, facts, copied))
-      return { state: "missing", detail: lacking.length > 0 ? lost : "the archives need a thin volume" };
+      return { state: "missing", detail: lacking.length > 0 ? lost : offer };
     if (lacking.length === 0)
       return { state: "done", detail: `a failover restores ${formatGuests(idsOf(needingBackup))}` };
     if (!lacking.every((one) => isAmong(copied, one))) return { state: "missing", detail: lost };
@@ -99,7 +102,7 @@ function isAmong(copied: readonly PlannedBackup[], { guest: id }: Protected): bo
   return copied.some(({ guest }) => guest.id === id);
 }
 
-/** Guests that all have a backup at another site, however it got there, need nothing. */
+/** Guests that all have a backup at another site need nothing, however it got there, unless their job is not daily. */
 async function hasOffer(
   { cluster }: Setup,
   facts: Facts,
@@ -108,6 +111,7 @@ async function hasOffer(
   if (copied.length === 0) return false;
   if (facts.settings.get(BACKUP_COPIES))
     return (await previewCopies(cluster, facts.settings, copied)).volumeSteps.length > 0;
+  if (copied.some(({ plan }) => plan.step === "back-up" && plan.rareJob)) return true;
   return (await facts.guests()).some((one) => isAmong(copied, one) && isUnprotected(one));
 }
 

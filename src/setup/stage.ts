@@ -2,11 +2,13 @@
 
 import type { UserError } from "../errors.ts";
 import { type GuestRow, listWithSites } from "../guests/index.ts";
+import { clock } from "../host/clock.ts";
 import type { Host } from "../host/host.ts";
 import type { Consent, Guide, Ui } from "../host/ui.ts";
 import type { Cluster } from "../model/cluster.ts";
 import { readClusterFacts } from "../model/guests/cluster-facts.ts";
 import { failsOverUnasked } from "../model/placement/selection.ts";
+import { isRecentBackup } from "../model/protection-plan/backup-age.ts";
 import { readSettings, type Settings } from "../model/settings/settings.ts";
 import type { Sites } from "../model/sites/sites.ts";
 import type { GuestSetup } from "../pve/guests/guest.ts";
@@ -103,7 +105,7 @@ export interface Facts {
 export interface Protected extends GuestRow {
   readonly protection: NonNullable<GuestRow["protection"]>;
   readonly setup: GuestSetup;
-  /** Whether any of its data outlasts the loss of its whole site, or of its node if there is only one site. */
+  /** Whether recent data of it outlasts the loss of its whole site, or of its node if there is only one site. */
   readonly hasDataElsewhere: boolean;
   /** See `failsOverUnasked`. */
   readonly isSelected: boolean;
@@ -135,12 +137,15 @@ async function readGuests(cluster: Cluster, { votes }: Sites): Promise<Protected
   return rows.flatMap(({ protection, ...row }) => {
     const setup = setups.get(row.guest);
     if (!protection || !setup) return [];
-    const { source } = fates.find(({ guest }) => guest === row.guest) ?? protection;
+    const { source, time, backup } = fates.find(({ guest }) => guest === row.guest) ?? protection;
+    const copy = facts.backupCopies.find(({ guest }) => guest === row.guest);
+    const isOld =
+      backup !== null && !isRecentBackup({ volid: backup, timeMs: 1000 * (time ?? 0) }, copy, clock.now());
     return {
       ...row,
       protection,
       setup,
-      hasDataElsewhere: source !== "none",
+      hasDataElsewhere: source !== "none" && !isOld,
       isSelected: failsOverUnasked(facts, setup),
     };
   });

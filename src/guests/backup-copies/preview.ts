@@ -3,16 +3,19 @@
 import { dirname } from "node:path/posix";
 import { obstacleOf, reasonOf } from "../../errors.ts";
 import { formatGuests, listed, longTime, size } from "../../format.ts";
+import { clock } from "../../host/clock.ts";
 import type { Step } from "../../host/step.ts";
 import type { Cluster } from "../../model/cluster.ts";
 import { leastOf, readDataBytes } from "../../model/disks/archive-room.ts";
 import { lacksArchiveVolume, planArchiveVolume } from "../../model/disks/thin/archive-volume.ts";
+import { isDaily } from "../../model/protection-plan/backup-age.ts";
 import {
   ARCHIVES_PATH,
   type BackupCopy,
   COPIES_PATH,
   COPIES_STORAGE,
   NO_BACKUP_TAG,
+  STOP_TAG,
 } from "../../model/records/backup-copies.ts";
 import { readUplinks } from "../../model/records/bandwidth.ts";
 import { sendingMs } from "../../model/records/initial-syncs.ts";
@@ -22,6 +25,7 @@ import { ASSUMED_MBIT } from "../../model/transfers/decide.ts";
 import { expectedRate, formatRate } from "../../model/uplinks.ts";
 import { savedDisks } from "../../pve/guests/backup-target.ts";
 import { disksOf } from "../../pve/guests/config.ts";
+import { longestPauseMs } from "../../pve/replication/schedule.ts";
 import { listArchives, totalBytes } from "../../storage/archives/archives.ts";
 import { sendsDifference } from "../../storage/archives/rsync.ts";
 import { ownRate } from "./copy.ts";
@@ -99,18 +103,29 @@ function jobLines(sized: readonly Sized[]): string[] {
       ([schedule, own]) =>
         `A Proxmox job of tailmox backs up ${named(own)} at ${schedule} to the storage ${COPIES_STORAGE}. That takes about ${longTime(sum(own) / BACKUP_BYTES_PER_MS)}.`,
     ),
+    ...[...Map.groupBy(ours, ({ plan }) => (plan.step === "back-up" ? plan.rareJob : undefined))].flatMap(
+      ([job, own]) =>
+        job
+          ? `Your ${job.title} stays as it is. It does not back up ${named(own)} every day, but at ${job.options.get("schedule")}.`
+          : [],
+    ),
     ...Object.entries(INTERRUPTIONS).flatMap(([mode, sentence]) => {
       const own = ours.filter(({ plan }) => plan.step === "back-up" && plan.mode === mode);
       return own.length > 0 ? sentence(named(own)) : [];
     }),
     ...[...byJob].flatMap(([job, own]) => {
       if (!job) return [];
-      const copied = `Your ${job.title} stays as it is, and its newest archives of ${named(own)} are copied.`;
+      const schedule = job.options.get("schedule") ?? "";
+      const rare = `!! That job runs only at ${schedule}, so the copies are out of date for most of the time. Make it daily, or allow a shutdown with the tag ${STOP_TAG}.`;
+      const copied = [
+        `Your ${job.title} stays as it is, and its newest archives of ${named(own)} are copied.`,
+        ...(isDaily(longestPauseMs(schedule, clock.now()) ?? Infinity) ? [] : [rare]),
+      ];
       const compression = job.options.get("compress");
       return sendsDifference(compression)
         ? copied
         : [
-            copied,
+            ...copied,
             `!! That job compresses with ${compression}, so most of each archive is sent every time. With gzip, far less is (tailmox help backups).`,
           ];
     }),

@@ -5,6 +5,7 @@ import { size } from "../../format.ts";
 import { failoversOf, type InspectedCluster } from "../../model/inspection/inspected.ts";
 import { type Assessment, dataTimeOf, isRisky, verdictOf } from "../../model/placement/assessment.ts";
 import { replicaNodes } from "../../model/placement/checks/unreplicated.ts";
+import { isRecentBackup } from "../../model/protection-plan/backup-age.ts";
 import { leftOutDisks, stepOf } from "../../model/protection-plan/plan.ts";
 import { whyOf } from "../../model/protection-plan/wording.ts";
 import { isOpen } from "../../model/records/failovers.ts";
@@ -137,7 +138,8 @@ interface Case extends Prospect {
 function judge(one: Case): Judgement {
   const { guest, assessment, test } = one;
   const verdict = verdictOf(assessment);
-  const mayArrive = assessment.source.kind === "none" && !one.offline.includes(guest.home);
+  const mayArrive =
+    (assessment.source.kind === "none" || hasOldBackup(one)) && !one.offline.includes(guest.home);
   const waiting = withOfflineTarget(one) ?? (mayArrive ? firstSync(one) : undefined);
   if (waiting) return waiting;
   const detail = [...new Set(assessment.obstacles.map(({ why }) => why))].join("; ");
@@ -221,13 +223,18 @@ function lacksOnlySync({ obstacles, unknowns }: Assessment): boolean {
   );
 }
 
-function behind({ assessment, own, isPaused }: Case): Pick<Judgement, "detail" | "fixes"> | undefined {
+function hasOldBackup({ assessment: { source }, own, nowMs }: Case): boolean {
+  return source.kind === "backup" && !isRecentBackup(source.backup, own.copy, nowMs);
+}
+
+function behind(one: Case): Pick<Judgement, "detail" | "fixes"> | undefined {
+  const { assessment, own, isPaused } = one;
   const { source, node } = assessment;
   const { copy, sync } = own;
-  if (source.kind === "backup")
-    return copy && isCopyLate({ assessment, copy })
-      ? { detail: copy.obstacle?.reason ?? "the copy of its newest backup is overdue" }
-      : undefined;
+  if (hasOldBackup(one)) {
+    const overdue = copy ? "the copy of its newest backup is overdue" : "it gets no daily backup";
+    return { detail: copy?.obstacle?.reason ?? overdue };
+  }
   if (source.kind !== "replica") return undefined;
   const [job, state] = [own.jobs.find(({ target }) => target === node), own.stateTo(node)];
   if (sync?.target === node)

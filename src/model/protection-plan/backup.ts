@@ -19,6 +19,7 @@ import { isTestVmid } from "../records/scheduled-tests.ts";
 import { hasNoReplicaTag } from "../replicas/remembered.ts";
 import { isSameSite } from "../sites/sites.ts";
 import { backingOf, isAtSiteOf } from "../storages/locate.ts";
+import { isDaily } from "./backup-age.ts";
 import { planProtection, stepOf } from "./plan.ts";
 
 export type BackupPlan =
@@ -28,8 +29,11 @@ export type BackupPlan =
     }
   /** One of the owner's jobs writes archives at the guest's own site. */
   | { readonly step: "copy"; readonly job: BackupJob; readonly storage: string }
-  /** tailmox's job backs it up. In the mode "suspend", vzdump first copies all of a container's files. */
-  | { readonly step: "back-up"; readonly mode: "snapshot" | "suspend" | "stop" }
+  /**
+   * tailmox's job backs it up. In the mode "suspend", vzdump first copies all of a container's files. `rareJob` is a job of
+   * the owner that would have served if it ran every day.
+   */
+  | { readonly step: "back-up"; readonly mode: "snapshot" | "suspend" | "stop"; readonly rareJob?: BackupJob }
   /** Every mode but "stop" freezes a container, and Proxmox does not stop one that HA manages. */
   | { readonly step: "blocked"; readonly reason: "needs-stop" | "needs-stop-under-ha" };
 
@@ -52,7 +56,7 @@ export function planBackup(guest: GuestSetup, jobs: readonly BackupJob[], facts:
   const { cluster, nowMs } = facts;
   const system = systemDiskOf(guest);
   const targets = offsiteNodes(facts, guest.home);
-  if (!system?.storageId || !isWanted(guest)) return { step: "none", reason: "unwanted" };
+  if (!system?.storageId || !wantsBackup(guest)) return { step: "none", reason: "unwanted" };
   if (targets.length === 0) return { step: "none", reason: "one-site" };
   const isOffsite = (storage: Section) => {
     const { machines } = backingOf(cluster, storage, guest.home);
@@ -76,22 +80,27 @@ export function planBackup(guest: GuestSetup, jobs: readonly BackupJob[], facts:
       const storage = cluster.storages.find(({ id }) => id === job.options.get("storage"));
       return storage && storage.id !== COPIES_STORAGE ? { job, storage } : [];
     });
-  if (owners.some(({ storage }) => isOffsite(storage))) return { step: "none", reason: "offsite-job" };
   // A Proxmox Backup Server has no files that could be copied.
-  const own = owners.find(({ storage }) => folderOf(storage, "backup"));
-  if (own) return { step: "copy", job: own.job, storage: own.storage.id };
+  const usable = owners.filter(({ storage }) => isOffsite(storage) || folderOf(storage, "backup"));
+  const byOwner = (some: typeof usable): BackupPlan | undefined =>
+    some.some(({ storage }) => isOffsite(storage))
+      ? { step: "none", reason: "offsite-job" }
+      : some[0] && { step: "copy", job: some[0].job, storage: some[0].storage.id };
+  const daily = byOwner(usable.filter(({ job }) => isDaily(pauseOf(job))));
+  if (daily) return daily;
 
   const isUnderHa = guest.ha === "started";
-  if (hasTag(guest, STOP_TAG) && !isUnderHa) return { step: "back-up", mode: "stop" };
-  if (usesFuse(guest)) return { step: "blocked", reason: isUnderHa ? "needs-stop-under-ha" : "needs-stop" };
-  return {
-    step: "back-up",
-    mode: guest.tool === "pct" && lacksSnapshots(guest, cluster) ? "suspend" : "snapshot",
-  };
+  const rare = usable[0] && { rareJob: usable[0].job };
+  if (hasTag(guest, STOP_TAG) && !isUnderHa) return { step: "back-up", mode: "stop", ...rare };
+  // A weekly backup is better than none.
+  if (usesFuse(guest))
+    return byOwner(usable) ?? { step: "blocked", reason: isUnderHa ? "needs-stop-under-ha" : "needs-stop" };
+  const mode = guest.tool === "pct" && lacksSnapshots(guest, cluster) ? "suspend" : "snapshot";
+  return { step: "back-up", mode, ...rare };
 }
 
 /** Whoever keeps a guest from being replicated does not want its data to cross the link in another form. */
-function isWanted(guest: GuestSetup): boolean {
+export function wantsBackup(guest: GuestSetup): boolean {
   const isTemporary = isTestVmid(guest.id) || guest.settings.get("lock") === "create";
   return (
     !isTemporary && !isSet(guest, "template") && !hasTag(guest, NO_BACKUP_TAG) && !hasNoReplicaTag(guest)

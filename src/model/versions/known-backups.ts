@@ -68,7 +68,7 @@ function configOf({ settings }: NonNullable<ListedArchive["restore"]>): GuestCon
 
 /** What `readBackups` has last returned on each of these nodes. */
 export function knownBackups(
-  { storages, listings }: ClusterFacts,
+  { storages, listings, backupCopies }: ClusterFacts,
   guests: readonly GuestSetup[],
   nodes: readonly { readonly name: string }[],
 ): Map<string, NodeBackups> {
@@ -76,10 +76,13 @@ export function knownBackups(
   const backupsOn = (node: string): NodeBackups => {
     const offered = storages.filter((one) => holdsBackups(one) && isAvailableOn(one, node));
     const { archives, skipped, unreadable } = listings.find(({ id }) => id === node) ?? notListed(offered);
-    const usable = archives.flatMap(({ guest: id, volid, timeMs, bytes, restore }) => {
+    const usable = archives.flatMap(({ guest: id, volid, timeMs: namedMs, bytes, restore }) => {
       const [guest, storage] = [byId.get(id), storageOf(offered, volid)];
       if (!guest || !storage || !restore || !isSameGuest(guest, configOf(restore))) return [];
       const target = restore.obstacle ?? { storageId: restore.storage, needBytes: 0, freeBytes: 0 };
+      // The time comes from the archive's name, which is ahead if its node is in a time zone further east.
+      const last = backupCopies.find((one) => one.guest === id)?.last;
+      const timeMs = last && volid.endsWith(`/${last.archive}`) ? Math.min(namedMs, last.atMs) : namedMs;
       const isPbs = storage.type === "pbs";
       return { id, backup: { volid, storage, timeMs, bytes, isPbs, config: configOf(restore), target } };
     });

@@ -44,7 +44,8 @@ export async function lateBackups(
       // A server may be switched on only for the job, so it is no fault that it cannot be listed.
       const timeMs = listing?.unreadable.some(({ id }) => id === storage)
         ? await readLoggedMs(here, guest)
-        : listing?.archives.find((one) => one.guest === guest && one.volid.startsWith(`${storage}:`))?.timeMs;
+        : (listing?.archives.find((one) => one.guest === guest && one.volid.startsWith(`${storage}:`))
+            ?.timeMs ?? (listing && FAILED.test((await readLog(here, guest)) ?? "") ? 0 : undefined));
       if (timeMs !== undefined && !isRecent(timeMs, clock.now(), 2 * pauseMs + GRACE_MS))
         late.push({ guest, timeMs });
     }
@@ -53,12 +54,19 @@ export async function lateBackups(
   return problems;
 }
 
-/** When the guest's last backup has ended. It is 0 if that has failed, and undefined if there was none. */
-async function readLoggedMs(here: Reader, guest: string): Promise<number | undefined> {
+/** Without any archive, only the log tells a job that fails from one that has yet to run. */
+const FAILED = / ERROR: Backup of VM \d+ failed/;
+
+async function readLog(here: Reader, guest: string): Promise<string | undefined> {
   const logs = await Promise.all(
     ["qemu", "lxc"].map((kind) => here.text(`${BACKUP_LOGS}/${kind}-${guest}.log`)),
   );
-  const log = logs.find(Boolean);
+  return logs.find(Boolean);
+}
+
+/** When the guest's last backup has ended. It is 0 if that has failed, and undefined if there was none. */
+async function readLoggedMs(here: Reader, guest: string): Promise<number | undefined> {
+  const log = await readLog(here, guest);
   if (log === undefined) return undefined;
   const [, day, time] = unix(/^(\S+) (\S+) INFO: Finished Backup of VM /m).exec(log) ?? [];
   return Date.parse(`${day}T${time}`) || 0;

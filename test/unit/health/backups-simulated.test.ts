@@ -158,7 +158,11 @@ test("a copy is late after a missed night, until the next one arrives", () =>
   }));
 
 test.each([
-  ["of a weekly job is not late after five days", { ...ARRIVED, schedule: "sun 01:00" }, 0],
+  [
+    "that the owner has made weekly is not late after five days",
+    { ...ARRIVED, storage: "tailmox-backups", schedule: "sun 01:00" },
+    0,
+  ],
   [
     "without room has a finding of its own",
     { obstacle: { code: "no-room", node: "pve1", reason: "", sinceMs: 0 } },
