@@ -1,9 +1,17 @@
 #!/bin/sh
 # Written by tailmox. vzdump runs this in each phase of tailmox's backup jobs. See: tailmox help backups
 # If it fails before a guest's backup, vzdump skips that guest and goes on with the next.
-[ "$1" = backup-start ] || exit 0
+case $1 in backup-start | backup-end | backup-abort) ;; *) exit 0 ;; esac
 # vzdump clears the environment.
 export PATH=/usr/sbin:/usr/bin:/sbin:/bin HOME=/root
+
+# tailmox protects the owner's archives while vzdump prunes. Proxmox's own marks are empty.
+for mark in "@ARCHIVES@"/vzdump-*.protected; do
+  if [ -s "$mark" ] && read -r word <"$mark" && [ "$word" = tailmox ]; then rm -f -- "$mark"; fi
+done
+[ "$1" = backup-start ] || exit 0
+# This goes into the archive's log, by which tailmox knows its own archives.
+echo "This is a nightly backup of tailmox."
 
 # Proxmox never deletes what a power failure has left of a backup. Only one backup runs on a node at a time.
 own=${TARGET##*/}

@@ -50,7 +50,7 @@ export async function sendArchive(
     );
   }
   for (const old of there.filter(
-    (one) => one.guest === copy.guest && one.stamp < archive.stamp && !one.isProtected,
+    (one) => one.guest === copy.guest && one.stamp < archive.stamp && !one.isProtected && !one.isOwners,
   ))
     await deleteArchive(to, old, "a newer backup of the guest has arrived");
   const last = { archive: archive.name, bytes: archive.bytes, sentBytes, atMs: clock.now() };

@@ -1,12 +1,13 @@
 /** What backup-hook.sh asks before vzdump backs up a guest. An error makes vzdump skip that guest. */
 
 import { obstacleOf, reasonOf, UserError } from "../../errors.ts";
-import type { Reader } from "../../host/host.ts";
+import type { Host, Reader } from "../../host/host.ts";
 import { unix } from "../../host/unix-text.ts";
 import type { Cluster } from "../../model/cluster.ts";
 import { readDataBytes } from "../../model/disks/archive-room.ts";
-import { COPIES_PATH } from "../../model/records/backup-copies.ts";
+import { ARCHIVES_PATH, COPIES_PATH } from "../../model/records/backup-copies.ts";
 import type { GuestSetup } from "../../pve/guests/guest.ts";
+import { listArchives } from "../../storage/archives/archives.ts";
 import { isAtHome, planBackups, recordObstacle, updateCopy } from "./promises.ts";
 import { claimRoom, readRoom } from "./room.ts";
 
@@ -27,11 +28,23 @@ export async function admitBackup(cluster: Cluster, task = ""): Promise<void> {
       fix: "back it up with a job of your own",
     });
   }
-  const error = await obstacleOf(() => makeRoom(cluster, guest, mode === "suspend" && guest.tool === "pct"));
+  const error = await obstacleOf(async () => {
+    await makeRoom(cluster, guest, mode === "suspend" && guest.tool === "pct");
+    await shieldOwnersArchives(cluster.here, guest.id);
+  });
   if (!error) return updateCopy(cluster, copy, (stored) => (isAtHome(stored) ? { obstacle: undefined } : {}));
   const code = error.code === "E_COPY_ROOM" ? "no-room" : "failed";
   await recordObstacle(cluster, copy, { code, node, reason: reasonOf(error) });
   throw error;
+}
+
+/** The job prunes every archive with the guest's VMID. backup-hook.sh removes these marks after the backup. */
+async function shieldOwnersArchives(here: Host, guest: string): Promise<void> {
+  const archives = await listArchives(here, ARCHIVES_PATH);
+  for (const { path } of archives.filter((one) => one.guest === guest && one.isOwners && !one.isProtected)) {
+    const change = { what: `protect ${path} during a backup`, undo: `rm ${path}.protected` };
+    await here.change(change, (writer) => writer.write(`${path}.protected`, "tailmox\n", 0o644));
+  }
 }
 
 async function makeRoom(cluster: Cluster, guest: GuestSetup, copiesFiles: boolean): Promise<void> {

@@ -61,7 +61,7 @@ async function copiedFrom(cluster: Cluster, node: Reader): Promise<Archive[]> {
     ({ from, last }) => (from === node.name && last?.archive) || [],
   );
   return (await listArchives(node, ARCHIVES_PATH))
-    .filter(({ name, isProtected }) => copied.includes(name) && !isProtected)
+    .filter(({ name, isProtected, isOwners }) => copied.includes(name) && !isProtected && !isOwners)
     .sort((a, b) => b.bytes - a.bytes);
 }
 

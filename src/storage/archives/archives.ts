@@ -18,6 +18,8 @@ export interface Archive {
   readonly bytes: number;
   /** The owner has protected it against pruning. */
   readonly isProtected: boolean;
+  /** The owner has made it, by hand or with a job that keeps more than one, so no newer archive replaces it. */
+  readonly isOwners: boolean;
 }
 
 const LIST = declareReading(["sh", "-c", listScript, "tailmox"] as const);
@@ -34,6 +36,7 @@ export async function listArchives(host: Reader, folder: string): Promise<Archiv
     .map(([, bytes, name = "", guest = "", stamp = "", format = ""]) => ({
       ...{ name, path: `${folder}/${name}`, guest, stamp, format, bytes: Number(bytes) },
       isProtected: stdout.includes(` ${name}.protected\n`),
+      isOwners: stdout.includes(`/${name.slice(0, -format.length)}log\n`),
     }))
     .sort((a, b) => (a.stamp < b.stamp ? -1 : 1));
 }

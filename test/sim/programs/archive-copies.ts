@@ -115,7 +115,11 @@ export const overrides: Record<string, Program> = {
     fileSystemOf(node, folder);
     if (node.read(folder) !== undefined) throw new Exit(`${folder} is not a directory`);
     const names = node.list(folder).filter((name) => node.read(`${folder}/${name}`) !== undefined);
-    return names.map((name) => `${readLarge(node, `${folder}/${name}`)?.bytes ?? 0} ${name}\n`).join("");
+    // Only a test writes a log, for an archive of the owner.
+    const logs = names.filter((name) => name.endsWith(".log")).map((name) => `${folder}/${name}\n`);
+    const sizeOf = (name: string) =>
+      /\.(?:log|protected)$/.test(name) ? 0 : readLarge(node, `${folder}/${name}`)?.bytes;
+    return [...names.map((name) => `${sizeOf(name) ?? 0} ${name}\n`), ...logs].join("");
   },
   "check-archive.sh"({ node, args: [path = ""] }) {
     const file = readLarge<ArchiveFile>(node, path);

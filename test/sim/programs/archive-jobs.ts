@@ -94,6 +94,8 @@ async function backUpGuest(call: Call, job: Section, folder: string, id: string)
     );
     for (const path of prunable.slice(0, Math.max(0, prunable.length - kept))) removeLarge(node, path);
   } finally {
+    // backup-hook.sh does this at the end of each backup.
+    for (const path of node.find(folder)) if (node.read(path) === "tailmox\n") node.write(path, undefined);
     for (const path of [temporary, unfinished]) removeLarge(node, path);
     if (node.canWrite) editConfig(node, id, { lock: undefined });
     if (isRunning && !node.running.has(id)) beginStart(node, id)();

@@ -36,6 +36,28 @@ test("the hook deletes what an interrupted backup has left, but not the director
   expect(files).toEqual(kept);
 });
 
+test.each(["backup-start", "backup-end", "backup-abort"])(
+  "at %s, the hook removes only tailmox's marks",
+  (phase) => {
+    const kept = { [`${DUMP}/${BASE}.tar.protected`]: "" };
+    expect(hook(phase, { ...kept, [`${DUMP}/${BASE}.tar.gz.protected`]: "tailmox\n" }).files).toEqual(kept);
+  },
+);
+
+test("an archive is the owner's unless its log shows the hook, or a retention of one archive", () => {
+  const logs = [
+    hook("backup-start").stdout,
+    "prune older backups with retention: keep-last=1\n",
+    "prune older backups with retention: keep-last=14\n",
+    "Finished Backup of VM 100\n",
+  ];
+  const files = Object.fromEntries(
+    logs.map((text, day) => [`dump/vzdump-${day}.log`, `2026-01-06 01:30:02 INFO: ${text}`]),
+  );
+  const { stdout } = runScript("storage/archives/list-archives.sh", ["dump"], { files });
+  expect(stdout.match(/^dump.*/gm)?.sort()).toEqual(["dump/vzdump-2.log", "dump/vzdump-3.log"]);
+});
+
 const PATH = "var/lib/vz/tailmox-backups";
 const FSTAB = "/dev/pve/root / ext4 defaults 0 1";
 const BEFORE = {

@@ -182,6 +182,25 @@ test("a copy that the owner has protected stays", () =>
     expect([lastWritesOn(sim, "pve2"), promisesIn(sim)[0]?.obstacle]).toEqual([writes, undefined]);
   }));
 
+test("archives that the owner has made in tailmox's storage stay on both nodes, and the nightly ones do not", () =>
+  simulate(PAIR, async (sim) => {
+    await secondNight(sim);
+    const base = `${ARCHIVES_PATH}/vzdump-lxc-100-2020_01_01-12_00_00`;
+    for (const node of sim.nodes) {
+      writeLarge(node, `${base}.tar.zst`, { bytes: 1_000 });
+      node.write(`${base}.log`, "INFO: Finished Backup of VM 100\n");
+    }
+    await backUpNow(sim);
+    await copyNow(sim);
+    for (const node of sim.nodes) {
+      expect(copiesOn(sim, node.name)).toEqual([
+        expect.stringContaining("2020"),
+        promisesIn(sim)[0]?.last?.archive ?? "",
+      ]);
+      expect(node.has(`${base}.tar.zst.protected`)).toBe(false);
+    }
+  }));
+
 test("after a failover, the backups go the other way, and the failed node sends no old one", () =>
   simulate(PAIR, async (sim) => {
     await secondNight(sim);
