@@ -34,7 +34,7 @@ import { listLeftOut } from "../model/guests/left-out.ts";
 import { resolveGuest, resolveGuests, resolveNode } from "../model/names.ts";
 import { readFailovers, readTestFailovers } from "../model/records/failover-file.ts";
 import { encodeFailover } from "../model/records/failover-format.ts";
-import { nameOf } from "../model/records/failovers.ts";
+import { nameOf, pointNameOf } from "../model/records/failovers.ts";
 import { readHolds } from "../model/records/holds.ts";
 import { formatTestFailover, TESTS_STATE } from "../model/records/scheduled-tests.ts";
 import { findNodeOrSite } from "../model/sites/arguments.ts";
@@ -327,7 +327,10 @@ async function runShow(cluster: Cluster, options: SavedDataOptions, ui: Ui): Pro
   const { failover, volumes } = shown;
   const lines = [
     "",
-    ...[...formatMounted(volumes), ...formatWholeDisks(failover, volumes)].map(plain),
+    ...[
+      ...formatMounted(volumes, { guest: failover.guest, point: pointNameOf(failover) }),
+      ...formatWholeDisks(failover, volumes),
+    ].map(plain),
     "",
     `Copy the files that you need. Then, to delete the changes permanently:\n  tailmox failover --unreplicated ${options.id} --delete`,
   ];

@@ -215,7 +215,7 @@ function closing({
       ];
     case "mounted":
       return [
-        ...formatMounted(volumes, false).map(plain),
+        ...formatMounted(volumes, { guest, point }, false).map(plain),
         "",
         `Copy the files that you need. Then: tailmox restore ${guest} --unmount`,
       ];

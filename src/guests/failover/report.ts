@@ -2,6 +2,7 @@ import { basename, dirname } from "node:path/posix";
 import { size, wrap } from "../../format.ts";
 import type { Cluster } from "../../model/cluster.ts";
 import type { MountedVolume } from "../../model/disks/driver.ts";
+import { describeUnmounted, needsOtherDisks } from "../../model/disks/mounts.ts";
 import {
   describeLeftOut,
   failbackNodeOf,
@@ -177,7 +178,11 @@ export function failbackCommands(
 
 const MOST_FILES = 30;
 
-export function formatMounted(volumes: readonly MountedVolume[], hasChanges = true): string[] {
+export function formatMounted(
+  volumes: readonly MountedVolume[],
+  { guest, point }: { readonly guest: string; readonly point: string | undefined },
+  hasChanges = true,
+): string[] {
   const mounted = volumes.flatMap(({ node, folders, changed }) =>
     folders.flatMap((folder) => {
       const own = changed.filter((path) => path.startsWith(`${folder}/`));
@@ -189,17 +194,29 @@ export function formatMounted(volumes: readonly MountedVolume[], hasChanges = tr
       ];
     }),
   );
-  const disks = volumes.filter(({ dataset }) => !dataset.includes("-subvol-"));
-  if (disks.length === 0) return mounted;
+  const unmounted = volumes.flatMap(({ dataset, unmounted }) =>
+    unmounted.flatMap((one) => wrap(`Not mounted: ${describeUnmounted(dataset, one)}.`, "", "  ")),
+  );
+  if (unmounted.length > 0)
+    unmounted.push(
+      "To reach those files, start a copy of the guest with all of its disks:",
+      `  tailmox restore ${guest} ${point} --as NEWID`,
+    );
+  // In the guest itself, such a disk would be paired with the live ones just as on the node.
+  const disks = volumes.filter(
+    (one) => !one.dataset.includes("-subvol-") && !one.unmounted.some(needsOtherDisks),
+  );
+  if (disks.length === 0) return [...mounted, ...unmounted];
   return [
     ...mounted,
+    ...unmounted,
     "For data that is not mounted, such as LVM or LUKS, attach it to a VM with ro=1:",
     ...disks.map(({ node, dataset, device = `/dev/zvol/${dataset}` }) => `  on ${node}: ${device}`),
   ];
 }
 
 /**
- * Explains how to attach the whole disks to a guest again, which includes reverting what mount-saved.sh did to them.
+ * Explains how to attach the whole disks to a guest again, which includes reverting what mount-disk.sh did to them.
  */
 export function formatWholeDisks(failover: FailoverRecord, volumes: readonly MountedVolume[]): string[] {
   const { guest, savedDisks, fromNode } = failover;

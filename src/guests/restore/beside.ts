@@ -1,7 +1,7 @@
 /** Uses a restore point without touching its guest: as a second guest, or as mounted files.  */
 
 import { basename, dirname } from "node:path/posix";
-import { reasonOf, UserError } from "../../errors.ts";
+import { obstacleOf, reasonOf, UserError } from "../../errors.ts";
 import type { Plan, Step } from "../../host/step.ts";
 import type { Cluster } from "../../model/cluster.ts";
 import { SECOND_GUEST_NOTE } from "../../model/disks/advice.ts";
@@ -122,7 +122,15 @@ export async function planBeside(
       if (parseGuestConfig(current).settings.get("lock") !== "create") return "already done";
       await recordVmid(host, id);
       // An interrupted run of another release may have chosen other names.
-      await cloneVersion(cluster, host, point, disks, current);
+      const refused = await obstacleOf(() => cloneVersion(cluster, host, point, disks, current));
+      if (refused && refused.code !== "E_RESTORE_POINT") throw refused;
+      if (refused) {
+        const removal = `To delete the unfinished guest ${id}, on ${node}: ${tool} unlock ${id}; ${tool} destroy ${id}`;
+        throw new UserError(refused.code, refused.message, {
+          likely: refused.likely,
+          fix: `${refused.fix}\n${removal}`,
+        });
+      }
       await write((old) => old && withLock(old, undefined));
       await cluster.guests.hasArrived(id, node);
       return "created";

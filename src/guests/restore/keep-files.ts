@@ -8,6 +8,7 @@ import { unix } from "../../host/unix-text.ts";
 import type { Cluster } from "../../model/cluster.ts";
 import { driver } from "../../model/disks/disks.ts";
 import { refusal } from "../../model/disks/driver.ts";
+import { describeUnmounted, needsOtherDisks } from "../../model/disks/mounts.ts";
 import { isMemory, volumeOf } from "../../model/disks/names.ts";
 import { isWholeDisk, nameOf, oldDisksOf, type SavedData } from "../../model/records/failovers.ts";
 import { percentOf } from "../../model/space/limits.ts";
@@ -67,10 +68,19 @@ export function planKeepFiles(
           if (names.includes(`${basename(prefix)}.tar.zst`)) continue;
           throw refusal(`${shownName(dataset)} is no longer on ${disk.node}`, "tailmox doctor --space");
         }
-        const { folders, device = isFileSystem(dataset) ? "" : `/dev/zvol/${dataset}` } = await driver.mount(
-          node,
-          dataset,
-        );
+        const {
+          folders,
+          unmounted,
+          device = isFileSystem(dataset) ? "" : `/dev/zvol/${dataset}`,
+        } = await driver.mount(node, dataset);
+        const failure = (likely: string, fix: string) =>
+          new UserError(
+            "E_RESTORE_POINT",
+            `the files of ${shownName(dataset)} could not be archived on ${disk.node}, so nothing was deleted`,
+            { likely, fix },
+          );
+        const spanning = unmounted.find(needsOtherDisks);
+        if (spanning) throw failure(describeUnmounted(dataset, spanning), beside);
         const since = isWholeDisk(disk) ? "" : String(Math.floor(sinceMs / 1000));
         const args = [prefix, since, String(percentOf("sync")), device, ...folders];
         const { exitCode, stdout, stderr } = await node.change(
@@ -79,13 +89,9 @@ export function planKeepFiles(
         );
         const made = [...stdout.matchAll(unix(/^(\d+) (\d+) (\/.+)$/gm))];
         if (exitCode !== 0 || made.length === 0 || made.length !== folders.length)
-          throw new UserError(
-            "E_RESTORE_POINT",
-            `the files of ${shownName(dataset)} could not be archived on ${disk.node}, so nothing was deleted`,
-            {
-              likely: lastLines(stderr, 3) || "it gave no reason",
-              fix: `if space is lacking, name another directory. Otherwise, ${beside}`,
-            },
+          throw failure(
+            lastLines(stderr, 3) || "it gave no reason",
+            `if space is lacking, name another directory. Otherwise, ${beside}`,
           );
         for (const [, files, bytes, path = ""] of made)
           archives.push({ node: disk.node, path, files: Number(files), bytes: Number(bytes) });

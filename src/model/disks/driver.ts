@@ -208,6 +208,16 @@ export interface MountedVolume {
   readonly folders: readonly string[];
   /** The files that have changed since the last sync, up to 10,000 for each directory. */
   readonly changed: readonly string[];
+  readonly unmounted: readonly Unmounted[];
+}
+
+/** A file system or other content that is not mounted. This is part of --json. */
+export interface Unmounted {
+  /** It is null for a disk without partitions. */
+  readonly partition: number | null;
+  /** The name that blkid gives it, such as "btrfs" or "LVM2_member". */
+  readonly type: string;
+  readonly cause: "devices" | "seed" | "journal" | "log" | "type" | "error";
 }
 
 export function refusal(likely: string, fix: string): UserError {

@@ -69,7 +69,9 @@ export function mountStep(
         if (clone && !(await driver.clone(node, copy, clone))) throw gone(guest, copy.volume, copy.node);
         mounted.push(await driver.mount(node, clone ?? copy.volume, sinceMs));
       }
-      return `${mounted.flatMap(({ folders }) => folders).length} mounted`;
+      const result = `${mounted.flatMap(({ folders }) => folders).length} mounted`;
+      const refused = mounted.flatMap(({ unmounted }) => unmounted).filter(({ cause }) => cause !== "type");
+      return refused.length > 0 ? { warning: `${result}, ${refused.length} left out` } : result;
     },
   };
 }

@@ -187,7 +187,6 @@ export const programs: Record<string, Program> = {
   /** The LAN fallback runs, but never switches. */
   "house.sh": () => new Promise(() => undefined),
   "flush-volumes.sh": silent(),
-  "mount-saved.sh": ({ args }) => `at ${args[1]}\n`,
   "unmount-saved.sh": silent(),
   sleep: silent(({ sleep, args }) => sleep(1_000 * Number(args[0]))),
   sync: silent(({ node }) => node.sync()),

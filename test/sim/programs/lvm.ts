@@ -278,7 +278,12 @@ export const programs: Record<string, Program> = {
     return "";
   },
   /** Replaying a journal writes to the volume. */
-  "mount-volume.sh"({ node, args: [device = "", folder] }) {
+  "mount-disk.sh"({ node, args: [device = "", folder] }) {
+    const isThin = device.startsWith("/dev/");
+    const data = isThin ? lvOn(node, device.replace("/dev/", "")).data : node.volumes.get(device)?.data;
+    if (data?.includes(SPANNING_BTRFS)) return `not devices btrfs ${folder || device}\n`;
+    if (!folder) return "";
+    if (!isThin) return `at ${folder}\n`;
     const volume = lvOn(node, device.replace("/dev/", ""));
     if (!volume.lv.isActive || volume.lv.isReadOnly) throw new Exit(`mount: cannot open ${device}`);
     volume.data = ["journal", ...volume.data];
@@ -298,6 +303,9 @@ export const programs: Record<string, Program> = {
   /** A simulated command is atomic, so it leaves nothing to repair. */
   "pool.pl": ({ node, args: [path] }) => thinPoolOn(node, path) && "",
 };
+
+/** A disk with this among its data has a file system that needs a second device. */
+export const SPANNING_BTRFS = "Btrfs on two disks";
 
 export const overrides: Record<string, Program> = {
   uname: ({ node, args }) => (args[0] === "-r" && node.thinPools.size > 0 ? "7.0.14-1-pve\n" : undefined),

@@ -92,9 +92,9 @@ describe("stop-instance.sh", () => {
   });
 });
 
-describe("mount-saved.sh", () => {
+describe("mount-disk.sh on ZFS", () => {
   const mount = (programs: Setup["programs"], since = "0") =>
-    runScript("model/disks/zfs/mount-saved.sh", ["a/kept", "/run/saved/kept", since], {
+    runScript("model/disks/mount-disk.sh", ["a/kept", "/run/saved/kept", since], {
       files: {
         "dev/zvol/a/kept": "",
         "dev/zvol/a/kept-part1": "ntfs",
@@ -103,7 +103,7 @@ describe("mount-saved.sh", () => {
       },
       programs: {
         zfs: '[ "$1" != get ] || echo -',
-        blkid: 'grep . "$6"',
+        blkid: 'grep . "$6" || exit 2',
         mountpoint: "exit 1",
         mount: "",
         ...programs,
@@ -133,21 +133,14 @@ describe("mount-saved.sh", () => {
     const { stdout, calls } = mount({});
     expect(stdout).toBe("at /run/saved/kept-part1\n");
     expect(calls.filter((call) => call.startsWith("mount "))).toEqual([
-      "mount -t ntfs3 -o ro,nosuid,nodev,noexec /dev/zvol/a/kept-part1 /run/saved/kept-part1",
+      "mount -i -t ntfs3 -o ro,nosuid,nodev,noexec /dev/zvol/a/kept-part1 /run/saved/kept-part1",
     ]);
-  });
-
-  test.each([
-    ["ext4", "errors=remount-ro"],
-    ["xfs", "nouuid"],
-  ])("mounts %s with %s, whatever its superblock says", (type, option) => {
-    const { calls } = mount({ blkid: `echo ${type}` });
-    expect(calls.find((call) => call.startsWith("mount "))).toContain(`noexec,${option} `);
   });
 
   test.each(["mount", "mkdir"])("makes the zvol read-only again if %s fails", (program) => {
     const { stdout, calls } = mount({ [program]: "exit 1" });
-    expect([stdout, calls.at(-1)]).toEqual(["", "zfs set readonly=on a/kept"]);
+    expect(stdout).not.toMatch(/^at /m);
+    expect(calls.at(-1)).toBe("zfs set readonly=on a/kept");
   });
 });
 

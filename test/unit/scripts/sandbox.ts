@@ -30,7 +30,9 @@ export interface Setup {
 
 /** These touch only the paths that they are given. */
 const REAL_PROGRAMS =
-  "cat cut date dirname echo find grep head ln ls mkdir mv paste rm rmdir sed sort tr tsort xargs".split(" ");
+  "cat cut date dirname echo find grep head ln ls mkdir mv od paste rm rmdir sed sort tr tsort xargs".split(
+    " ",
+  );
 const HOST_PATH = /(?<![\w^/.}])\/(?:boot|dev(?!\/null)|etc|mnt|proc|root|run|s?bin|sys|usr|var)\b/g;
 
 /**

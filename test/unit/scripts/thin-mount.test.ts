@@ -3,13 +3,13 @@ import { runScript, type Setup } from "./sandbox.ts";
 
 const ARGS = ["/dev/pve/clone", "/run/saved/clone"];
 
-/** The disk has XFS in its first partition, and a volume group in its second. */
+/** The disk has FAT in its first partition, and a volume group in its second. */
 function mount(programs: Setup["programs"]) {
-  const { stdout, calls } = runScript("model/disks/thin/mount-volume.sh", [...ARGS, ""], {
+  const { stdout, calls } = runScript("model/disks/mount-disk.sh", [...ARGS, ""], {
     files: { "dev/pve/clone": "" },
     programs: {
       partx: "echo 1 2 4; echo 2 6 8",
-      blkid: "case $7 in 1024) echo xfs ;; 3072) echo LVM2_member ;; esac",
+      blkid: "case $7 in 1024) echo vfat ;; 3072) echo LVM2_member ;; esac",
       losetup: '[ "$1" = -d ] || echo /dev/loop7',
       mountpoint: "exit 1",
       mount: "",
@@ -21,19 +21,12 @@ function mount(programs: Setup["programs"]) {
 
 test("a partition with a volume group gets no device", () => {
   expect(mount({})).toEqual({
-    stdout: "at /run/saved/clone-part1\n",
+    stdout: "at /run/saved/clone-part1\nnot type LVM2_member /run/saved/clone-part2\n",
     calls: [
       "losetup -f --show -o 1024 --sizelimit 2048 /dev/pve/clone",
-      "mount -t xfs -o ro,nosuid,nodev,noexec,nouuid /dev/loop7 /run/saved/clone-part1",
+      "mount -i -t vfat -o ro,nosuid,nodev,noexec /dev/loop7 /run/saved/clone-part1",
       "losetup -d /dev/loop7",
     ],
-  });
-});
-
-test("a container's disk is mounted directly, and cannot ask for a panic", () => {
-  expect(mount({ partx: "exit 1", blkid: "echo ext4" })).toEqual({
-    stdout: "at /run/saved/clone\n",
-    calls: ["mount -t ext4 -o ro,nosuid,nodev,noexec,errors=remount-ro /dev/pve/clone /run/saved/clone"],
   });
 });
 
@@ -43,8 +36,11 @@ test.each(["512", "4096"])("partitions with sectors of %s bytes are found on any
 });
 
 test("a failed mount leaves no loop device", () => {
-  const { stdout, calls } = mount({ mount: "exit 32" });
-  expect([stdout, calls.at(-1)]).toEqual(["", "losetup -d /dev/loop7"]);
+  const { stdout, calls } = mount({ mount: "exit 32", partx: "echo 1 2 4" });
+  expect([stdout, calls.at(-1)]).toEqual([
+    "not error vfat /run/saved/clone-part1\n",
+    "losetup -d /dev/loop7",
+  ]);
 });
 
 test.each([

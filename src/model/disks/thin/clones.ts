@@ -27,10 +27,9 @@ import {
 } from "../../../storage/volume-names.ts";
 import type { Cluster } from "../../cluster.ts";
 import { type Copy, type DiskSnapshot, type MountedVolume, refusal } from "../driver.ts";
-import { folderOf, mountWith } from "../mounts.ts";
+import { describeUnmounted, folderOf, mountDisk, whyUnmountable } from "../mounts.ts";
 import { findSnapshot } from "./inventory.ts";
 import { CLONE_PREFIX, fieldsOf, versionName } from "./layout.ts";
-import MOUNT_VOLUME from "./mount-volume.sh" with { type: "text" };
 import { readThin, type ThinNode } from "./pools.ts";
 import UNMOUNT_VOLUME from "./unmount-volume.sh" with { type: "text" };
 import { snapshotGuid, snapshotsOf } from "./volumes.ts";
@@ -52,8 +51,24 @@ export async function cloneVolume(
     const tags = guestOfDisk(clone) ? [CLONE_PREFIX + name] : [];
     await snapshotLvs(node, [{ origin, name, tags, as: isMounted(clone) ? "scratch" : "disk" }]);
   }
-  if (isContainer && !made?.isOpen) await clearMmp(node, { vg: origin.vg, name });
+  if (!isContainer || made?.isOpen) return true;
+  await assertMountable(node, volume, { vg: origin.vg, name });
+  await clearMmp(node, { vg: origin.vg, name });
   return true;
+}
+
+/** Proxmox mounts a container's disk on the node, whatever it contains, and could take a second device from the original. */
+async function assertMountable(node: PveNode, volume: string, clone: Pick<Lv, "vg" | "name">): Promise<void> {
+  const obstacle = await whyUnmountable(node, `/dev/${lvPath(clone)}`, (result) =>
+    thinFailure(node.name, `reading ${lvPath(clone)}`, result),
+  );
+  if (!obstacle) return;
+  await removeLvs(node, [clone]);
+  const guest = parseVolume(volume)?.guest;
+  throw new UserError("E_RESTORE_POINT", `a copy of container ${guest} cannot be started beside it`, {
+    likely: describeUnmounted(volume, obstacle),
+    fix: `take the container itself back, which a second restore reverses. To choose a point: tailmox restore ${guest} --list`,
+  });
 }
 
 export async function createVolume(node: PveNode, volume: string, sizeBytes: number): Promise<void> {
@@ -101,11 +116,11 @@ export async function mountVolume(node: PveNode, volume: string, sinceMs?: numbe
   const tags = isTaken && !lv.isOpen ? [APART_TAG] : [];
   if (tags.length > 0) await tagLv(node, lv, { add: tags });
   const folder = folderFor({ ...lv, tags: [...lv.tags, ...tags] });
-  const script = { text: MOUNT_VOLUME, source: `/dev/${lvPath(lv)}`, folder };
-  const mounted = await mountWith(node, volume, script, sinceMs, (result) =>
+  const device = `/dev/${lvPath(lv)}`;
+  const mounted = await mountDisk(node, volume, { source: device, folder }, sinceMs, (result) =>
     thinFailure(node.name, `mounting ${lvPath(lv)}`, result),
   );
-  return { ...mounted, device: script.source };
+  return { ...mounted, device };
 }
 
 /** The clone of a disk in another volume group has the same name, and so this one gets another directory. */

@@ -1,5 +1,5 @@
 # shellcheck shell=sh
-# Arguments: the device and the mount directory that mount-volume.sh was given. Reverses what that has done.
+# Arguments: the device and the mount directory that mount-disk.sh was given. Reverses what that has done.
 for folder in "$2" "$2"-part*; do
   if mountpoint -q "$folder"; then umount "$folder" || exit; fi
   [ ! -d "$folder" ] || rmdir "$folder" || exit

@@ -11,10 +11,9 @@ import type { Dataset, Datasets } from "../../../storage/zfs/datasets.ts";
 import { BARRIER_PREFIX, CLONE_PROPERTY } from "../../../storage/zfs/names.ts";
 import type { Cluster } from "../../cluster.ts";
 import type { Copy, DiskSnapshot, MountedVolume } from "../driver.ts";
-import { folderOf, mountWith } from "../mounts.ts";
+import { folderOf, mountDisk } from "../mounts.ts";
 import { isMemory, removalOf } from "../names.ts";
 import { clonesOf, findSnapshot, readTree, restorableAmong } from "./lineage.ts";
-import MOUNT_SAVED from "./mount-saved.sh" with { type: "text" };
 import UNMOUNT_SAVED from "./unmount-saved.sh" with { type: "text" };
 
 export async function cloneDataset(node: PveNode, content: Copy, name: string): Promise<boolean> {
@@ -72,8 +71,7 @@ export function unmountSaved(node: Host, dataset: string): Promise<void> {
 }
 
 export function mountDataset(host: Host, dataset: string, sinceMs?: number): Promise<MountedVolume> {
-  const script = { text: MOUNT_SAVED, source: dataset, folder: folderOf(dataset) };
-  return mountWith(host, dataset, script, sinceMs, (result) =>
+  return mountDisk(host, dataset, { source: dataset, folder: folderOf(dataset) }, sinceMs, (result) =>
     storageFailure(host.name, ["mounting", dataset], result),
   );
 }

@@ -191,6 +191,6 @@ async function setQuotas(node: PveNode, config: ClusterConfig, wanted: GuestConf
 async function makeWritable(node: PveNode, volume: string): Promise<void> {
   const own = await node.zfs.ownProperties(volume);
   for (const name of READ_ONLY.filter((one) => one in own)) await node.zfs.inherit(volume, name);
-  // mount-saved.sh moves the mount point there if the pool is full.
+  // mount-disk.sh moves the mount point there if the pool is full.
   if (own.mountpoint?.startsWith("/run/")) await node.zfs.inherit(volume, "mountpoint");
 }

@@ -120,7 +120,7 @@ async function discardChanges(failed: PveNode, { saved, running, base }: SetAsid
   await unmountSaved(failed, saved.name);
   await failed.zfs.releaseHeld(saved.name, extraSnapshots(running, saved));
   await failed.zfs.rollback(`${saved.name}@${base.name}`, { destroyNewer: true });
-  // `rebuildReplicas` and mount-saved.sh have set these.
+  // `rebuildReplicas` and mount-disk.sh have set these.
   const ofContainer = isFileSystem(running.name) ? ["setuid", "devices"] : [];
   for (const property of ["readonly", ...ofContainer])
     await failed.zfs.revertToReceived(saved.name, property);

@@ -164,7 +164,10 @@ describe("a failover on LVM-thin", () => {
       showSavedData(cluster, { ...OPTIONS, id: "100" }, ui),
     );
     const lines = shown
-      ? [...formatMounted(shown.volumes), ...formatWholeDisks(shown.failover, shown.volumes)]
+      ? [
+          ...formatMounted(shown.volumes, { guest: "100", point: "saved" }),
+          ...formatWholeDisks(shown.failover, shown.volumes),
+        ]
       : [];
     expect(lines.join() + said(sim)).not.toMatch(/lvmthin:|zfs|zvol/);
     await on(
