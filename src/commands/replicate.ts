@@ -14,6 +14,7 @@ import {
 } from "../cli/run.ts";
 import { UserError } from "../errors.ts";
 import { formatGuests, wrap } from "../format.ts";
+import { leaveOut } from "../guests/replication/leave-out.ts";
 import { readReplicaList } from "../guests/replication/list.ts";
 import { listLines } from "../guests/replication/list-lines.ts";
 import {
@@ -59,6 +60,7 @@ const replicateFlags = {
     "on the target node: import the seed disk mounted at DIR",
     folder.optional(),
   ],
+  leaveOut: ["--leave-out", "let the VMIDs fail over without the data they lack"],
   stop: ["--remove", "stop replicating, and delete the replica"],
   keep: ["--keep", "with --remove: keep the replica on NODE"],
   acceptRisk: riskFlag({
@@ -83,6 +85,10 @@ LVM-thin. Replication is not a backup: deletions are replicated as well.
 Without arguments, it lists for each guest whether it would start on another
 node if its own failed, from which data, and without what.
 
+A guest that lacks data at the other site, such as a bind mount, is not
+protected until you choose that with --leave-out. The choice does not cover
+data that you add later. Add --remove to withdraw it.
+
 --auto chooses the nodes itself, and skips guests with the Proxmox tag
 tailmox-no-replica. To turn it off: tailmox config set replicate-auto off
 
@@ -97,6 +103,7 @@ Examples:
   tailmox replicate --all pve2 --window 23:00-07:00
   tailmox replicate 104 pve2 --seed-to /mnt/usb
   tailmox replicate --seed-from /mnt/usb
+  tailmox replicate --leave-out 103 105
   tailmox replicate --remove 104 pve2
       deletes the replica on pve2, unless you add --keep`,
   async run(flags, args) {
@@ -111,6 +118,7 @@ Examples:
 /** The flags that each use of the command takes. */
 const MODES = {
   fromDisk: ["fromDisk"],
+  leaveOut: ["leaveOut", "stop"],
   stop: ["stop", "keep", "all"],
   auto: ["auto", "only", "limitMbit", "schedule"],
   start: ["all", "only", "limitMbit", "schedule", "byDisk"],
@@ -122,14 +130,16 @@ function modeOf(flags: ReplicateFlags, args: readonly string[]): keyof typeof MO
     .flat()
     .filter((name) => flags[name] || flags[name] === null);
   if (given.length + args.length === 0) return "list";
-  const mode = (["fromDisk", "auto", "stop"] as const).find((name) => flags[name]) ?? "start";
+  const mode = (["fromDisk", "auto", "leaveOut", "stop"] as const).find((name) => flags[name]) ?? "start";
   const word = (name: (typeof given)[number]) => replicateFlags[name][0].split(" ")[0];
   const stray = given.find((name) => !MODES[mode].some((one) => one === name));
   if (stray)
     throw usage(
       mode === "start" ? "--keep needs --remove" : `${word(stray)} cannot be combined with ${word(mode)}`,
     );
-  if (mode !== "start" && mode !== "stop") {
+  if (mode === "leaveOut") {
+    if (args.length === 0) throw usage("--leave-out needs one or more VMIDs");
+  } else if (mode !== "start" && mode !== "stop") {
     if (args.length > 0) throw usage(`${word(mode)} takes no VMID or node`);
   } else if (flags.all ? args.length !== 1 : args.length < 2) {
     throw usage("give one or more VMIDs or --all, followed by the node for the replicas");
@@ -152,8 +162,8 @@ function usage(what: string): UserError {
 
 async function list(flags: ReplicateFlags): Promise<void> {
   const cluster = await openOwnClusterReadOnly({ ...flags, logFile: undefined });
-  const { guests, sites } = await readReplicaList(cluster);
-  printResult(flags.json, { guests, sites }, listLines(guests, clock.now(), sites));
+  const result = await readReplicaList(cluster);
+  printResult(flags.json, result, listLines(result.guests, clock.now(), result.sites, result.figures));
 }
 
 async function change(
@@ -162,6 +172,12 @@ async function change(
   context: CommandContext,
 ): Promise<Done> {
   const cluster = await openOwnCluster(context);
+  if (flags.leaveOut) {
+    const request = { ...flags, command: typedCommand(), guests: await resolveGuests(cluster.here, args) };
+    const applied = await leaveOut(cluster, request, context);
+    const { outcome } = applied;
+    return { outcome, result: { outcome }, lines: ["", ...closingLines(applied, "")] };
+  }
   const { fromDisk: seedFrom, byDisk: seedTo } = flags;
   const target = await resolveNode(cluster.here, args.at(-1) ?? "");
   const guests = flags.all ? "all" : await resolveGuests(cluster.here, args.slice(0, -1));

@@ -1,6 +1,7 @@
 /** The part of `tailmox doctor` that checks whether the replicated guests would start, and what failovers left out. */
 
 import { UserError } from "../errors.ts";
+import { clock } from "../host/clock.ts";
 import { gather } from "../host/gather.ts";
 import { mapPerNode } from "../host/limit.ts";
 import { usableState } from "../host/state-file.ts";
@@ -20,6 +21,9 @@ import { snippetsOf } from "../pve/guests/snippets.ts";
 import { backupFindings } from "./checks/backups.ts";
 import { guestFindings } from "./checks/guests.ts";
 import { disklessFindings } from "./diskless-guests.ts";
+import { figuresOf } from "./figures/figures.ts";
+import { heartbeatFindings } from "./figures/finding.ts";
+import type { Figures } from "./figures/schema.ts";
 import type { Finding } from "./finding.ts";
 import { assessProtection } from "./guest-protection.ts";
 import { checkedAdvice, shadowedDiskFindings } from "./left-disks.ts";
@@ -32,8 +36,8 @@ export async function readGuestFindings(
   { facts, shells }: Inspection,
   configs: GuestConfigs,
   withinMs: number,
-): Promise<Finding[]> {
-  if (configs.cluster.jobs.length + configs.cluster.backupCopies.length === 0) return [];
+): Promise<{ readonly findings: Finding[]; readonly figures?: Figures }> {
+  if (configs.cluster.jobs.length + configs.cluster.backupCopies.length === 0) return { findings: [] };
   const nodes = await Promise.all(
     facts.members.map(async ({ name }) => {
       const shell = shells.get(name);
@@ -53,19 +57,20 @@ export async function readGuestFindings(
   });
   const running = facts.members.flatMap(({ guestProcesses = [] }) => guestProcesses);
   const late = nodes.flatMap(({ name, hardware }) => (shells.has(name) && !hardware ? name : []));
-  return [
+  const known = { ...configs, nodes, backups: knownBackups(configs.cluster, configs.guests, nodes) };
+  const found = [
     ...(await Promise.all(findings)),
-    ...backupFindings(facts, {
-      ...configs,
-      nodes,
-      backups: knownBackups(configs.cluster, configs.guests, nodes),
-    }),
+    ...backupFindings(facts, known),
     // A guest that runs on another node has a finding of its own, whose advice comes first.
     ...disklessFindings(configs, nodes).filter(({ guest }) => !running.some(({ id }) => id === guest)),
     ...lostDiskFindings(facts, { ...configs, nodes }),
     ...(await readUnattachedDisks(cluster, configs, nodes)),
     ...(late.length > 0 ? [unchecked(late)] : []),
   ];
+  return {
+    findings: [...found, ...heartbeatFindings(facts, known, found, clock.now())],
+    figures: figuresOf(facts, known, clock.now()),
+  };
 }
 
 /** The records may contain secrets, so the monitor does not read them. Call this only if /etc/pve responds. */

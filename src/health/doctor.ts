@@ -22,6 +22,7 @@ import { stoppedGuestFindings } from "./checks/stopped-guests.ts";
 import { readOffloadFindings } from "./checks/versions.ts";
 import { CHECKS, diagnose, STANDALONE_CHECKS } from "./diagnose.ts";
 import { readGuestFindings, readLeftOutFindings } from "./doctor-guests.ts";
+import { verdictLines } from "./figures/lines.ts";
 import { type Finding, ifInTime, type Repair, reportOf } from "./finding.ts";
 import { withFootprint } from "./footprint.ts";
 import { readMoveFindings } from "./movable-disks.ts";
@@ -75,7 +76,7 @@ export async function diagnoseCluster(
     readCustomizationFindings(inspection, withinMs),
     readOffloadFindings(inspection, withinMs),
   ]);
-  const [found = [], leftOut = [], renamed = [], movable = []] = configs
+  const [ofGuests, leftOut = [], renamed = [], movable = []] = configs
     ? await Promise.all([
         readGuestFindings(cluster, inspection, configs, withinMs),
         readLeftOutFindings(cluster, facts),
@@ -83,6 +84,7 @@ export async function diagnoseCluster(
         ifInTime(readMoveFindings(cluster, configs), 2 * withinMs),
       ])
     : [];
+  const { findings: found = [], figures } = ofGuests ?? {};
   // The failback attaches a disk that was left out.
   const isLeftOut = ({ id, guest, members }: Finding) =>
     id === "disk-unattached" && leftOut.some((one) => one.guest === guest && one.members[0] === members[0]);
@@ -109,7 +111,10 @@ export async function diagnoseCluster(
   const stopped = stoppedGuestFindings(facts, configs?.guests ?? [], known);
   const detailed = await Promise.all(known.map((one) => withFootprint(cluster, facts, one, withinMs)));
   const findings = withConsequencesHidden(facts, withoutExplained([...detailed, ...stopped], configs));
-  return { findings, lines: doctorLines(facts, findings), result: resultOf(facts, findings), inspection };
+  // Not every guest without protection is a finding, but "nothing to fix" must not stand alone above one.
+  const verdict = figures && figures.summary.level !== "good" ? ["", ...verdictLines(figures)] : [];
+  const result = { ...resultOf(facts, findings), protection: figures?.summary ?? null };
+  return { findings, lines: [...doctorLines(facts, findings), ...verdict], result, inspection };
 }
 
 interface RepairOptions extends Consent, DiagnosisOptions {

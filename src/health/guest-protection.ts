@@ -10,15 +10,17 @@ import {
   codeOf,
   dataTimeOf,
   formatAdjustments,
-  isRisky,
+  type LeftOutItem,
+  needsConsent,
   type Obstacle,
   type Verdict,
   verdictOf,
   withoutData,
 } from "../model/placement/assessment.ts";
+import { volumeItem } from "../model/placement/left-out.ts";
 import type { NodeFacts } from "../model/placement/node-facts.ts";
 import { failsOverOnlyByName } from "../model/placement/routers.ts";
-import { stepOf } from "../model/protection-plan/plan.ts";
+import { leftOutDisks, stepOf } from "../model/protection-plan/plan.ts";
 import type { ProtectionPlan } from "../model/protection-plan/types.ts";
 import { isScheduledVmid } from "../model/test-failovers.ts";
 import { isClone } from "../model/versions/clone-config.ts";
@@ -112,10 +114,24 @@ type Problem = Pick<Obstacle, "code" | "key" | "why" | "fix">;
 
 /**
  * What keeps the guest from starting, or from starting with its data and scripts. A device or a CD that stays behind is
- * nothing to fix.
+ * nothing to fix, and neither is what the owner has chosen to leave out.
  */
 export function problemsOf({ obstacles, adjustments }: Assessment): Problem[] {
-  return [...obstacles, ...adjustments.filter(isRisky)];
+  return [...obstacles, ...adjustments.filter(needsConsent)];
+}
+
+/**
+ * The data and the scripts without which the guest starts. Until the node has its data, only the plan of its replica says
+ * that. It is undefined if there is neither.
+ */
+export function itemsOf(
+  cluster: ClusterFacts,
+  guest: GuestSetup,
+  { source, adjustments, plan }: Assessment,
+): LeftOutItem[] | undefined {
+  if (source.kind !== "none") return adjustments.flatMap(({ items = [] }) => items);
+  if (!plan || stepOf(plan) === "none") return undefined;
+  return leftOutDisks(plan).map(({ volume }) => volumeItem(cluster, guest, volume));
 }
 
 /** The fixes of these problems, each once. */
@@ -138,7 +154,7 @@ export interface ProtectionReport extends Pick<Assessment, "unknowns" | "remarks
   /** The volume of the backup. */
   readonly backup: string | null;
   readonly obstacles: readonly ProblemReport[];
-  /** A `risky` one leaves out data or a script, which a failover does only with the user's explicit consent. */
+  /** A `risky` one leaves out data or a script, which the owner has not chosen, so that a failover asks first. */
   readonly adjustments: readonly (ProblemReport & { readonly kind: string; readonly risky: boolean })[];
   /** Whether it can be reached under its addresses there. It is null if tailmox cannot know, or if it does not start. */
   readonly reachable: boolean | null;
@@ -160,7 +176,7 @@ export function protectionReport(assessment: Assessment, nowMs: number): Protect
     time: timeMs === undefined ? null : timeMs / 1000,
     backup: backup?.volid ?? null,
     obstacles: obstacles.map(problemOf),
-    adjustments: adjustments.map((one) => ({ ...problemOf(one), kind: one.kind, risky: isRisky(one) })),
+    adjustments: adjustments.map((one) => ({ ...problemOf(one), kind: one.kind, risky: needsConsent(one) })),
     reachable: obstacles.length > 0 ? null : (isReachable(cards) ?? null),
     network: cards.map(cardReport),
     replica: assessment.plan ? replicaReport(assessment.plan) : null,

@@ -3,7 +3,9 @@
 export { needsTailnetForQuorum } from "./checks/reboot.ts";
 export { diagnose } from "./diagnose.ts";
 export { outageCommands } from "./figures/commands.ts";
-export type { OutagePlan } from "./figures/schema.ts";
+export { figuresOf, prospectsOn } from "./figures/figures.ts";
+export { verdictLines } from "./figures/lines.ts";
+export type { Figures, OutagePlan } from "./figures/schema.ts";
 export type { Finding } from "./finding.ts";
 export { readFootprint } from "./footprint.ts";
 export {
@@ -11,6 +13,7 @@ export {
   fixesOf,
   formatVerdict,
   type GuestProtection,
+  itemsOf,
   type ProtectionReport,
   protectionReport,
   survives,

@@ -41,7 +41,7 @@ export function isWorseStage(id: string, than: string): boolean {
 const UNPROTECTING = [
   ...STALE_REPLICA,
   ...STALE_BACKUP,
-  ...["guest-cannot-start", "guest-incomplete"],
+  ...["guest-cannot-start", "guest-incomplete", "guests-not-protected"],
   ...["member-away", "no-quorum", "disks-lost", "pool-failed", "pool-full", "thin-pool-full"],
   ...["test-failover-failed", "test-failover-skipped", "test-failover-overdue"],
   ...["unprotected", "hold-failed", "hold-stalled", "takeover-stalled", "backup-job-lost"],

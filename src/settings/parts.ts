@@ -26,6 +26,7 @@ import { backupListingPart } from "./parts/backup-listing.ts";
 import { backupJobsPart } from "./parts/backups.ts";
 import { needsPart } from "./parts/boot-needs.ts";
 import { deletedSettingsPart, settingsCopyPart } from "./parts/deleted-settings.ts";
+import { leftOutPart } from "./parts/left-out.ts";
 import { locationPart } from "./parts/location.ts";
 import { removalPart } from "./parts/removal.ts";
 import { runningPart } from "./parts/running.ts";
@@ -97,6 +98,7 @@ export const PARTS: readonly Part[] = [
 
   // The records of the backups and of the space.
   backupListingPart,
+  leftOutPart,
   zfsSamplesPart,
   storageSpacePart,
 

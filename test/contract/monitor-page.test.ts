@@ -64,7 +64,7 @@ describeLab("the page of tailmox monitor", () => {
     ]);
     expect(await page.getByText("nextcloud").count()).toBe(2);
     expect(await rowOf(page, "photos")).toMatch(
-      /Protected\s+starts on pve2\s+mp0\s+data\s+\d+ min\s+replica on pve2/,
+      /Protected\s+starts on pve2\s+\/mnt\/hdd\/pictures \(.*B\)\s+data\s+\d+ min\s+replica on pve2/,
     );
     const timeline = page.locator("#points li", { hasText: "nextcloud" });
     expect(await timeline.innerText()).toContain(`${await timeline.locator(".point").count()} points`);

@@ -27,6 +27,7 @@ const WRITERS = [
   "guests/scheduled-tests/simulated",
   "health/backups-simulated",
   "health/changed-hosts/lans",
+  "health/figures/left-out",
   "links/tune/tune",
   "membership/lan/move",
   "membership/lan/start",

@@ -35,7 +35,7 @@ export async function leftOutLines(
 }
 
 const WITHOUT_DATA =
-  "That data needs a backup at another site. A failover asks before it starts a guest without it, and the failback gives it back.";
+  "That data needs a backup at another site. A failover asks before it starts a guest without it, and the failback gives it back. Such a guest counts as protected only after: tailmox replicate --leave-out VMID";
 
 /** The step that keeps the disks of `leftOutLines` from being reported again. */
 export async function toldSteps({ here }: ClusterConfig, plans: readonly ProtectionPlan[]): Promise<Step[]> {
@@ -118,7 +118,7 @@ export function leftOutProblems({ lacks = [] }: ReplicaRecord, plans: readonly P
           guest: guest.id,
           what: `the replica of ${guest.title} on ${target} lacks ${formatLeftOut(plan, disks)}`,
           why: `Its other disks are replicated. What is left out needs a backup at another site. This is reported only once.`,
-          fix: `to see how to protect it: tailmox replicate. To accept it, do nothing, or confirm: tailmox replicate ${guest.id} ${target}`,
+          fix: `to see how to protect it: tailmox replicate. To do without it: tailmox replicate --leave-out ${guest.id}`,
         },
       ];
     })

@@ -2,14 +2,26 @@
 
 import { formatAgo } from "../../ages.ts";
 import { alignColumns, counted, wrap } from "../../format.ts";
-import { type GuestFate, type SitesReport, siteLines, survives } from "../../health/index.ts";
+import {
+  type Figures,
+  type GuestFate,
+  type SitesReport,
+  siteLines,
+  survives,
+  verdictLines,
+} from "../../health/index.ts";
 import { historyCell, historyNotes } from "./history.ts";
 import type { GuestRow } from "./list.ts";
 
 /** If the other columns are wider than this, the verdict begins on a line of its own. */
 const WIDEST_HEAD = 56;
 
-export function listLines(rows: readonly GuestRow[], nowMs: number, sites?: SitesReport): string[] {
+export function listLines(
+  rows: readonly GuestRow[],
+  nowMs: number,
+  sites?: SitesReport,
+  figures?: Pick<Figures, "summary" | "guests"> | null,
+): string[] {
   if (rows.length === 0) return ["There are no guests."];
   const fates = new Map(
     sites?.known.flatMap(({ ifLost }) => ifLost.guests ?? []).map((fate) => [fate.guest, fate]),
@@ -36,7 +48,8 @@ export function listLines(rows: readonly GuestRow[], nowMs: number, sites?: Site
     "",
     ...ofSites,
     ...(ofSites.length > 1 ? [""] : []),
-    ...[...summary(rows), ...fixes(rows)].flatMap((line) => wrap(line, "", "  ")),
+    ...(figures ? verdictLines(figures) : []),
+    ...[...reachNotes(rows), ...fixes(rows)].flatMap((line) => wrap(line, "", "  ")),
   ];
 }
 
@@ -123,22 +136,16 @@ function cardsOf(protection: GuestRow["protection"]) {
   return protection?.obstacles.length === 0 ? protection.network : [];
 }
 
-function summary(rows: readonly GuestRow[]): string[] {
-  const all = rows.flatMap(({ protection }) => protection ?? []);
-  if (all.length === 0) return [];
-  const safe = all.filter(({ verdict }) => survives(verdict));
-  const partial = safe.filter(({ adjustments }) => adjustments.some(({ risky }) => risky)).length;
-  const unknown = all.filter(({ verdict }) => verdict === "unknown").length;
+function reachNotes(rows: readonly GuestRow[]): string[] {
+  const safe = rows.flatMap(({ protection }) =>
+    protection && survives(protection.verdict) ? protection : [],
+  );
   const unreachable = safe.filter(({ reachable }) => reachable === false).length;
   const isDisabled = safe.some(({ network }) =>
     network.some(({ kind, why }) => kind === "disabled" && why === null),
   );
-  const verb = all.length === 1 ? "survives the loss of its node" : "survive the loss of their node";
   return [
-    `${safe.length} of ${counted(all.length, "guest")} ${verb}.` +
-      (unknown > 0 ? ` For ${unknown}, that is not known.` : ""),
-    ...(partial > 0 ? [`Of these, ${partial} would start without a disk, a directory or a script.`] : []),
-    ...(unreachable > 0 ? [`Of these, ${unreachable} would not be reachable.`] : []),
+    ...(unreachable > 0 ? [`${counted(unreachable, "guest")} would start, but not be reachable.`] : []),
     ...(isDisabled
       ? [
           "At another site, guests may not be reachable. To let them keep their addresses: tailmox network enable",

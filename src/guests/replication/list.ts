@@ -2,6 +2,8 @@
 
 import {
   assessProtection,
+  type Figures,
+  figuresOf,
   type GuestFacts,
   type GuestProtection,
   guestsProbe,
@@ -79,7 +81,6 @@ interface RecoveryPoint {
   readonly failed: boolean;
 }
 
-/** The `result` of `tailmox replicate --json`. */
 interface ReplicaList {
   readonly guests: GuestRow[];
   readonly sites: SitesReport;
@@ -94,14 +95,28 @@ export function listWithSites(cluster: Cluster): Promise<ReplicaList> {
   return readList(cluster, { withHistory: false });
 }
 
-export function readReplicaList(cluster: Cluster): Promise<ReplicaList> {
-  return readList(cluster, { withHistory: true });
+export async function readGuestFacts(cluster: Cluster): Promise<GuestFacts> {
+  return (await readList(cluster, { withHistory: false })).known;
 }
+
+/** The `result` of `tailmox replicate --json`. `figures` is the verdict of `status`, or null outside a cluster. */
+export async function readReplicaList(
+  cluster: Cluster,
+): Promise<ReplicaList & { readonly figures: Pick<Figures, "summary" | "guests"> | null }> {
+  const [{ known, ...list }, inspection] = await Promise.all([
+    readList(cluster, { withHistory: true }),
+    cluster.inspect({ withinMs: INSPECT_MS }),
+  ]);
+  const figures = inspection && figuresOf(inspection.facts, known, clock.now());
+  return { ...list, figures: figures ? { summary: figures.summary, guests: figures.guests } : null };
+}
+
+const INSPECT_MS = 8_000;
 
 async function readList(
   cluster: Cluster,
   { withHistory }: { readonly withHistory: boolean },
-): Promise<ReplicaList> {
+): Promise<ReplicaList & { readonly known: GuestFacts }> {
   const [config, sites] = await Promise.all([cluster.config(), cluster.sites()]);
   const [stored, guests, failovers, reached] = await Promise.all([
     readClusterFacts(cluster.here),
@@ -192,6 +207,7 @@ async function readList(
   return {
     guests: rows.sort((a, b) => Number(a.guest) - Number(b.guest)),
     sites: sitesReport({ sites, absent, guests: assessed }, clock.now()),
+    known: assessed,
   };
 }
 

@@ -5,7 +5,7 @@ import { hasListedReplicas } from "../../model/disks/probed.ts";
 import { propertiesOf } from "../../model/disks/properties.ts";
 import type { ClusterFacts } from "../../model/guests/cluster-facts.ts";
 import { failoversOf, type InspectedCluster } from "../../model/inspection/inspected.ts";
-import { type Obstacle, verdictOf } from "../../model/placement/assessment.ts";
+import { needsConsent, type Obstacle, verdictOf } from "../../model/placement/assessment.ts";
 import type { NodeFacts } from "../../model/placement/node-facts.ts";
 import { isOpen } from "../../model/records/failovers.ts";
 import { describeSpace } from "../../model/storages/space.ts";
@@ -83,11 +83,16 @@ export function guestFindings(
       ];
     }
     if (reasons !== "") {
-      // The owner may have excluded a disk on purpose, and a new one arrives with the next run.
-      const level = adjustments.some(({ kind }) => kind === "script") ? "danger" : "advice";
+      // The owner has been told what a replica lacks, and a new disk arrives with the next run.
+      const lacking = adjustments.filter(needsConsent);
+      const level = lacking.some(({ kind }) => kind === "script") ? "danger" : "advice";
+      const mayChoose = lacking.some(({ kind, code }) => kind === "data" && code !== "not-synced");
+      const fix = mayChoose
+        ? `${about.fix}. Or, to do without it: tailmox replicate --leave-out ${id}`
+        : about.fix;
       const what = `${title} would be incomplete on ${node} if ${home} fails: ${reasons}`;
       const why = "A failover starts it without that, and only with --accept-risk missing-data.";
-      return [{ ...about, id: "guest-incomplete", level, what, why }];
+      return [{ ...about, id: "guest-incomplete", level, what, why, fix }];
     }
     const ofHa: Finding = {
       ...about,

@@ -4,14 +4,15 @@ import { counted, listed } from "../../format.ts";
 import type { InspectedCluster } from "../../model/inspection/inspected.ts";
 import { inspectedSites } from "../../model/inspection/sites.ts";
 import { isTestVmid } from "../../model/records/scheduled-tests.ts";
+import type { Sites } from "../../model/sites/sites.ts";
 import { assessProtection, type GuestProtection } from "../guest-protection.ts";
-import { ifSitesAreLost } from "../site-loss.ts";
+import { type GuestFacts, ifSitesAreLost } from "../site-loss.ts";
 import { type KnownGuests, locateGuests, withPresentOwners } from "../situation/guests.ts";
 import { guestFiguresOf, type Prospect } from "./guests.ts";
 import { outagePlansOf } from "./outages.ts";
 import { poolFiguresOf } from "./pools.ts";
 import type { FigureLevel, Figures, GuestFigures } from "./schema.ts";
-import { GUEST_STATES, type GuestState, isProtected } from "./states.ts";
+import { GUEST_STATES, type GuestState, isProtected, missingData } from "./states.ts";
 
 /** `given` is undefined if the guests could not be read. Assessing them costs the most, so call this only on demand. */
 export function figuresOf(facts: InspectedCluster, given: KnownGuests | undefined, nowMs: number): Figures {
@@ -46,6 +47,13 @@ function prospectsOf(facts: InspectedCluster, given: KnownGuests, known: KnownGu
   const key = JSON.stringify([sites.all, known.guests.map(({ home }) => home)]);
   const last = assessed.get(given);
   if (last?.key === key) return last.all;
+  const all = prospectsOn(sites, known);
+  assessed.set(given, { key, all });
+  return all;
+}
+
+/** What the verdict about each guest rests on, by VMID. */
+export function prospectsOn(sites: Sites, known: GuestFacts): Map<string, Prospect> {
   const { cluster, guests, nodes, backups } = known;
   const byId = (all: readonly GuestProtection[]) => new Map(all.map((one) => [one.guest.id, one.assessment]));
   const withoutSite = byId(ifSitesAreLost(sites, known));
@@ -57,15 +65,13 @@ function prospectsOf(facts: InspectedCluster, given: KnownGuests, known: KnownGu
   // A backup on the NAS beside a lone node is no protection worth a state of its own.
   const hasNeighbour = (home: string) =>
     sites.all.some(({ nodes }) => nodes.includes(home) && nodes.length > 1);
-  const all = new Map(
+  return new Map(
     guests.flatMap((guest) => {
       const assessment = withoutSite.get(guest.id) ?? ofNode(guest.id);
       const near = () => (hasNeighbour(guest.home) ? ofNode(guest.id) : undefined);
       return assessment ? [[guest.id, { guest, assessment, ofNode: near }] as const] : [];
     }),
   );
-  assessed.set(given, { key, all });
-  return all;
 }
 
 const LEVELS: readonly FigureLevel[] = ["danger", "unknown", "advice", "good"];
@@ -83,6 +89,7 @@ const NOTES: Readonly<Partial<Record<GuestState, readonly [string, string]>>> = 
   "first-sync": ["is on its way to being protected", "are on their way to being protected"],
   excluded: ["is excluded by its tag", "are excluded by their tags"],
   partial: ["would start incomplete", "would start without a disk, a directory or a script"],
+  "by-name": ["fails over only if you name it", "fail over only if you name them"],
 };
 
 function summaryOf(guests: readonly GuestFigures[] | null): Figures["summary"] {
@@ -118,10 +125,7 @@ function notesOn(state: GuestState, guests: readonly GuestFigures[]): string[] {
   const titleOf = ({ guest, name }: GuestFigures) => (name === null ? guest : `${guest} (${name})`);
   if (state !== "partial")
     return [`${guests.length === 1 ? "Guest" : "Guests"} ${listed(guests.map(titleOf))} ${note}.`];
-  return guests.map((one) => {
-    const keys = (one.leftOut ?? []).flatMap(({ key, isData }) => (isData ? key : []));
-    return `Guest ${titleOf(one)} would start without ${listed(keys)}.`;
-  });
+  return guests.map((one) => `Guest ${titleOf(one)} would start without ${listed(missingData(one))}.`);
 }
 
 function headlineOf(safe: number, total: number): string {

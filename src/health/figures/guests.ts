@@ -1,11 +1,20 @@
 /** Decides each guest's state. The assessment can be 20 minutes old, so the newer reports of the guest's node correct it. */
 
 import { isFuture } from "../../ages.ts";
-import { size } from "../../format.ts";
+import { listed, size } from "../../format.ts";
+import type { ClusterFacts } from "../../model/guests/cluster-facts.ts";
 import { failoversOf, type InspectedCluster } from "../../model/inspection/inspected.ts";
-import { type Assessment, dataTimeOf, isRisky, verdictOf } from "../../model/placement/assessment.ts";
+import {
+  type Assessment,
+  dataTimeOf,
+  type LeftOutItem,
+  needsConsent,
+  verdictOf,
+} from "../../model/placement/assessment.ts";
 import { replicaNodes } from "../../model/placement/checks/unreplicated.ts";
 import { isRecentBackup } from "../../model/protection-plan/backup-age.ts";
+import { formatItem, volumeItem } from "../../model/placement/left-out.ts";
+import { failsOverUnasked, mayHaveRun } from "../../model/placement/selection.ts";
 import { leftOutDisks, stepOf } from "../../model/protection-plan/plan.ts";
 import { whyOf } from "../../model/protection-plan/wording.ts";
 import { isOpen } from "../../model/records/failovers.ts";
@@ -35,12 +44,13 @@ const STATES: Readonly<Record<GuestState, readonly [FigureLevel, label: string]>
   down: ["danger", "down"],
   "test-failed": ["danger", "test failed"],
   behind: ["danger", "out of date"],
+  partial: ["danger", "incomplete"],
   "target-offline": ["danger", "target offline"],
   "same-site": ["danger", "same site only"],
   unknown: ["unknown", "unknown"],
   "first-sync": ["advice", "initial sync"],
   excluded: ["advice", "excluded"],
-  partial: ["good", "protected"],
+  "by-name": ["good", "only if named"],
   protected: ["good", "protected"],
 };
 
@@ -50,6 +60,7 @@ type Judgement = Pick<GuestFigures, "state"> &
 /** Returns the function that gives the figures of one guest. Without a prospect, the guest has not been checked yet. */
 export function guestFiguresOf(facts: InspectedCluster, known: KnownGuests, nowMs: number) {
   const [tests, records] = [lastTests(facts), failoversOf(facts.members)];
+  const { cluster } = known;
   const missing = missingNodes(facts);
   const [unreachable, away] = [namesOf(missing.unreachable), namesOf(missing.away)];
   const offline = [...unreachable, ...away, ...namesOf(missing.disconnected)];
@@ -62,7 +73,18 @@ export function guestFiguresOf(facts: InspectedCluster, known: KnownGuests, nowM
     // A job that a failover has paused must not be enabled, because it would overwrite unreplicated changes.
     const isPaused = records.some((one) => one.guest === id && isOpen(one));
     const judged: Judgement = prospect
-      ? judge({ ...prospect, own, offline, away, unreachable, test, isPaused, readMs: known.readMs, nowMs })
+      ? judge({
+          ...prospect,
+          cluster,
+          own,
+          offline,
+          away,
+          unreachable,
+          test,
+          isPaused,
+          readMs: known.readMs,
+          nowMs,
+        })
       : { state: "unknown", detail: "it is new, and is checked within 20 minutes" };
     const { guest, assessment } = prospect ?? {};
     const target = judged.target ?? (assessment?.source.kind === "none" ? null : assessment?.node) ?? null;
@@ -80,7 +102,9 @@ export function guestFiguresOf(facts: InspectedCluster, known: KnownGuests, nowM
       label: judged.label ?? label,
       detail: judged.detail ?? "",
       dataTime: dataMs > 0 ? Math.floor(dataMs / 1000) : null,
-      leftOut: assessment ? leftOutOf(assessment, judged.state) : null,
+      leftOut: prospect ? leftOutOf(cluster, prospect, judged.state) : null,
+      wouldStart:
+        prospect !== undefined && STARTING.includes(judged.state) && startsUnasked(cluster, prospect),
       reach: reach ? { ...reach, fixes: canFix ? reach.fixes : [] } : null,
       fixes: canFix && !isPaused ? (judged.fixes ?? []) : [],
       lastTest: test
@@ -94,14 +118,49 @@ export function guestFiguresOf(facts: InspectedCluster, known: KnownGuests, nowM
 }
 
 /** Until the target has shown its replica, only the plan says what that lacks, and it knows nothing of devices. */
-function leftOutOf({ source, adjustments, plan }: Assessment, state: GuestState): GuestFigures["leftOut"] {
+function leftOutOf(
+  cluster: ClusterFacts,
+  { guest, assessment }: Prospect,
+  state: GuestState,
+): GuestFigures["leftOut"] {
+  const { source, adjustments, plan } = assessment;
+  const figuresOf = (key: string, why: string, item: LeftOutItem) => ({
+    ...{ key, name: formatItem(item), isData: true, why },
+    needsChoice: !item.isChosen && !item.isAwaited,
+  });
   if (source.kind !== "none")
-    return adjustments
-      .filter((one) => isRisky(one) || one.kind === "device")
-      .map((one) => ({ key: one.key, isData: isRisky(one), why: one.why }));
+    return adjustments.flatMap(
+      ({ kind, key, why, items }) =>
+        items?.map((item) => figuresOf(key, why, item)) ??
+        (kind === "device" ? { key, name: key, isData: false, needsChoice: false, why } : []),
+    );
   const isAwaited = state === "first-sync" || state === "target-offline";
   if (!isAwaited || !plan || stepOf(plan) !== "partial-replica") return null;
-  return leftOutDisks(plan).map((disk) => ({ key: disk.volume.slot, isData: true, why: whyOf(plan, disk) }));
+  return leftOutDisks(plan).map((disk) =>
+    figuresOf(disk.volume.slot, whyOf(plan, disk), volumeItem(cluster, guest, disk.volume)),
+  );
+}
+
+/** In these states, the node that takes over has the guest's data and can start it. */
+const STARTING: readonly GuestState[] = ["protected", "behind", "test-failed", "down"];
+
+/** Whether a failover selects the guest by itself, and has no question about it. */
+function startsUnasked(cluster: ClusterFacts, { guest, assessment }: Prospect): boolean {
+  return (
+    whyOnlyByName(cluster, guest, assessment) === undefined && !assessment.adjustments.some(needsConsent)
+  );
+}
+
+function whyOnlyByName(
+  cluster: ClusterFacts,
+  guest: GuestSetup,
+  { onlyByName }: Assessment,
+): string | undefined {
+  if (onlyByName) return "a router fails over only if you name it";
+  if (failsOverUnasked(cluster, guest)) return undefined;
+  return mayHaveRun(cluster, guest)
+    ? `it does not start at boot, and ${guest.home} has yet to record whether it runs`
+    : `it was off when ${guest.home} last looked, and does not start at boot`;
 }
 
 /** What the guest's node has last said about it. */
@@ -125,6 +184,7 @@ function reportsOn({ members }: InspectedCluster, { cluster }: KnownGuests, id: 
 }
 
 interface Case extends Prospect {
+  readonly cluster: ClusterFacts;
   readonly own: ReturnType<typeof reportsOn>;
   readonly offline: readonly string[];
   readonly away: readonly string[];
@@ -163,12 +223,19 @@ function judge(one: Case): Judgement {
   if (verdict === "unknown") return { state: "unknown", detail: assessment.unknowns.join("; ") };
   if (one.own.isSilent && assessment.source.kind === "replica" && !one.away.includes(guest.home))
     return { state: "unknown", detail: `${guest.home} has not reported whether its syncs succeed` };
-  const remarks = assessment.onlyByName ? ["a router fails over only if you name it"] : [];
-  return {
-    state: assessment.adjustments.some(isRisky) ? "partial" : "protected",
-    detail: [...remarks, ...assessment.remarks].join("; "),
-    fixes,
-  };
+  const { remarks, adjustments } = assessment;
+  const lacking = adjustments
+    .filter(needsConsent)
+    .flatMap(({ items = [] }) => items.filter((item) => !item.isChosen));
+  if (lacking.length > 0) {
+    const without = `it would start without ${listed(lacking.map(formatItem))}`;
+    const when = lacking.every(({ isAwaited }) => isAwaited) ? " until its next sync" : "";
+    return { state: "partial", detail: [without + when, ...remarks].join("; "), fixes };
+  }
+  const unasked = whyOnlyByName(one.cluster, guest, assessment);
+  return unasked
+    ? { state: "by-name", detail: [unasked, ...remarks].join("; ") }
+    : { state: "protected", detail: remarks.join("; ") };
 }
 
 /** A node that is off cannot start anything, whatever it had when it was last read. */

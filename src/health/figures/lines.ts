@@ -4,7 +4,7 @@ import { ageOf, formatAgo } from "../../ages.ts";
 import { alignColumns, counted, formatGuests, listed, size, wrap } from "../../format.ts";
 import { fillPercent, PART_NAMES, shownParts } from "./parts.ts";
 import type { Figures, GuestFigures, PoolFigures } from "./schema.ts";
-import { isProtected, worstFirst } from "./states.ts";
+import { isProtected, leaveOutCommand, worstFirst } from "./states.ts";
 
 const MOST_ROWS = 20;
 const MOST_LISTED = 8;
@@ -29,12 +29,23 @@ export function protectionLines({ summary, guests }: Figures, nowMs: number): st
     ...(rest > 0 ? [`For ${counted(rest, "more guest")}: tailmox replicate`] : []),
     ...remarkLines([...shown, ...safe]),
     ...leftOutLines(guests),
+    ...choiceLines(guests),
   ];
 }
 
 /** The same without the guests, for a report that has listed them already. */
 export function summaryLines({ summary }: Pick<Figures, "summary">): string[] {
   return paragraph([`${summary.headline}.`, ...summary.notes].join(" "));
+}
+
+/** The verdict for a report whose subject is something else. */
+export function verdictLines(figures: Pick<Figures, "summary" | "guests">): string[] {
+  return [...summaryLines(figures), ...choiceLines(figures.guests ?? [])];
+}
+
+function choiceLines(guests: readonly GuestFigures[]): string[] {
+  const command = leaveOutCommand(guests);
+  return command ? paragraph(`If you can do without that data in an outage: ${command}`) : [];
 }
 
 function guestTable(guests: readonly GuestFigures[], nowMs: number): string[] {
@@ -74,8 +85,11 @@ function remarkLines(guests: readonly GuestFigures[]): string[] {
 }
 
 function leftOutLines(guests: readonly GuestFigures[]): string[] {
-  const parts = guests.flatMap(({ guest, leftOut }) =>
-    leftOut?.length ? `${leftOut.map(({ key }) => key).join(" ")} of ${guest}` : [],
+  const parts = guests.flatMap(({ guest, state, leftOut }) =>
+    // The table has said what a guest in the state "partial" lacks.
+    (leftOut ?? []).flatMap(({ name, isData }) =>
+      isData && state === "partial" ? [] : `${name} of ${guest}`,
+    ),
   );
   return parts.length === 0 ? [] : paragraph(`A failover leaves out ${some(parts)}.`);
 }

@@ -7,14 +7,6 @@ import { quorumWithout } from "../../model/sites/layout.ts";
 import { siteWith } from "../../model/sites/sites.ts";
 import { tailnetNamesOf } from "../checks/votes.ts";
 import type { GuestFigures, OutagePlan } from "./schema.ts";
-import type { GuestState } from "./states.ts";
-
-/** A failover starts a guest in one of these states. */
-const STARTING: readonly GuestState[] = ["protected", "partial", "behind", "test-failed", "down"];
-
-function wouldStart({ state }: Pick<GuestFigures, "state">): boolean {
-  return STARTING.includes(state);
-}
 
 /** There is a plan for each site with one of the nodes `homes`. */
 export function outagePlansOf(
@@ -39,7 +31,7 @@ export function outagePlansOf(
       title: site.nodes.length === 1 ? first : `site ${site.name}`,
       nodes: [...site.nodes],
       guests: own.length,
-      starting: own.filter(wouldStart).length,
+      starting: own.filter(({ wouldStart }) => wouldStart).length,
       quorum: quorumWithout(sites, site),
       on: { node: on.name, address: on.address },
       command: `tailmox failover ${word}`,

@@ -26,6 +26,17 @@ const restorePoint = z.object({
 
 export type RestorePoint = z.infer<typeof restorePoint>;
 
+const leftOut = z.object({
+  /** That of the configuration, such as "mp0". */
+  key: line,
+  /** For people, such as "/mnt/hdd/pictures (1.2 TB)" or "usb0". */
+  name: line.default(""),
+  isData: z.boolean(),
+  /** It is data that counts against the guest until its owner chooses to leave it out. */
+  needsChoice: z.boolean().default(false),
+  why: line,
+});
+
 const guestFigures = z.object({
   /** The VMID. */
   guest: z.string().regex(/^\d{1,9}$/),
@@ -44,8 +55,10 @@ const guestFigures = z.object({
   source: z.enum(["replica", "shared", "backup", "none"]),
   /** The time of the data from which it would start. It is also null on shared storage. */
   dataTime: time.nullable(),
-  /** What a failover leaves behind. `key` is that of the configuration, such as "mp0". */
-  leftOut: z.array(z.object({ key: line, isData: z.boolean(), why: line })).nullable(),
+  /** What a failover leaves behind. */
+  leftOut: z.array(leftOut).nullable(),
+  /** Whether `tailmox failover --yes` would start it now, however old its data is. */
+  wouldStart: z.boolean().default(false),
   /** Whether it can be reached under its addresses afterwards. It is null if that is not known. */
   reach: z.object({ isReachable: z.boolean(), text: line, fixes: z.array(line) }).nullable(),
   /** What the owner can do about its state. Whatever tailmox is already doing is not among them. */
@@ -99,7 +112,7 @@ const outagePlan = z.object({
   title: line,
   nodes: z.array(line),
   guests: z.number(),
-  /** How many of them would start. */
+  /** How many of them the command would start. */
   starting: z.number(),
   quorum: z.enum(["kept", "lost", "unknown"]),
   /** The node on which to run the command. */
@@ -110,14 +123,14 @@ export type OutagePlan = z.infer<typeof outagePlan>;
 
 export const figuresSchema = z.object({
   summary: z.object({
-    /** It is "good" only if every guest is protected. */
+    /** It is "good" only if every guest is protected, or would be if the owner named it. */
     level,
     /** Such as "4 of 6 guests are protected". */
     headline: line,
     /** Sentences about the others. */
     notes: z.array(line),
     total: z.number().nullable(),
-    /** The guests in the states "protected" and "partial". */
+    /** The guests in the state "protected". */
     protected: z.number().nullable(),
     /** The oldest `dataTime` of these. */
     oldestData: time.nullable(),

@@ -2,8 +2,7 @@ import { ageOf } from "../../ages.ts";
 import type { InspectedCluster } from "../../model/inspection/inspected.ts";
 import { spareVotes, votesOf } from "../../model/inspection/votes.ts";
 import type { Figures, GuestFigures, PoolFigures } from "../figures/schema.ts";
-import { GUEST_STATES } from "../figures/states.ts";
-import { survives } from "../guest-protection.ts";
+import { GUEST_STATES, isProtected } from "../figures/states.ts";
 import { testFailoverStatus } from "../test-failovers.ts";
 import type { ClusterView } from "./view.ts";
 
@@ -91,14 +90,6 @@ export function metricsOf(facts: InspectedCluster, view: ClusterView): string {
       view.copies.map(({ guest, node, kind, place, time }) => [{ guest, node, kind, target: place }, time]),
     ),
     metric(
-      "tailmox_guest_protected",
-      "Whether a failover could start the guest on another node, from the source of its data.",
-      (view.protection?.guests ?? []).map(({ guest, node, source, verdict }) => [
-        { guest, node, source },
-        verdict === "unknown" ? null : Number(survives(verdict)),
-      ]),
-    ),
-    metric(
       "tailmox_guest_reachable_after_failover",
       "Whether the guest could be reached under its addresses after a failover. It needs `tailmox network enable`.",
       (view.protection?.guests ?? []).map(({ guest, node, reach }) => [
@@ -147,6 +138,14 @@ function guestMetrics({ guests }: Figures, now: number): string[] {
     return ms === undefined ? null : ms / 1000;
   };
   return [
+    metric(
+      "tailmox_guest_protected",
+      "Whether the plain failover would start the guest, with recent data, and without only what its owner has chosen to leave out.",
+      (guests ?? []).map(({ guest, node, source, state }) => [
+        { guest, node, source },
+        state === "unknown" ? null : Number(isProtected({ state })),
+      ]),
+    ),
     metric(
       "tailmox_guests",
       "Number of guests in each state of protection against the loss of their site.",

@@ -9,6 +9,7 @@ import { knownBackups } from "../../model/versions/known-backups.ts";
 import { activityFindings, withoutExplained } from "../activities.ts";
 import { backupFindings } from "../checks/backups.ts";
 import { guestFindings } from "../checks/guests.ts";
+import { heartbeatFindings } from "../figures/finding.ts";
 import type { Finding } from "../finding.ts";
 import {
   assessProtection,
@@ -61,7 +62,7 @@ export function watchProtection(): (facts: InspectedCluster, reports: Reports, n
     const switches = assessed.switches?.filter(({ stage }) => stage === "switching") ?? [];
     // The nodes are read up to 20 minutes apart, so a guest's new disk can seem to be missing from its replica. A
     // finding counts once its nodes have all been read again. At the start, those of the last run must not seem resolved.
-    const found = [
+    const specific = [
       ...activityFindings(facts, { ...assessed, switches }),
       ...lostDiskFindings(facts, assessed),
       ...backupFindings(facts, assessed, assessed.withoutSite),
@@ -70,6 +71,7 @@ export function watchProtection(): (facts: InspectedCluster, reports: Reports, n
         assessed,
       ),
     ];
+    const found = [...specific, ...heartbeatFindings(facts, assessed, specific, nowMs)];
     const before = firstSeen;
     const keyOf = ({ id, guest }: Finding) => `${id} ${guest}`;
     const seen = new Map(

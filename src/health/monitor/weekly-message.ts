@@ -5,6 +5,7 @@ import { counted, formatGuests, listed } from "../../format.ts";
 import { plain } from "../../host/log.ts";
 import { WEEKLY_REPORT } from "../../model/settings/keys.ts";
 import type { Figures, GuestFigures, PoolFigures } from "../figures/schema.ts";
+import { leaveOutCommand, missingData } from "../figures/states.ts";
 import { lastTestOf } from "../figures/tests.ts";
 import type { OpenAlert } from "./follow-ups.ts";
 import type { Message } from "./notify.ts";
@@ -57,19 +58,21 @@ function startLines({ outages, summary: { oldestData } }: Figures, nowMs: number
 
 /** The guests with the same verdict and the same reason share a line. */
 function exceptionLines(guests: readonly GuestFigures[], nowMs: number): readonly string[] {
-  const verdictOf = ({ state, label, detail, leftOut }: GuestFigures) => {
+  const verdictOf = (one: GuestFigures) => {
+    const { state, label, detail } = one;
     if (state === "target-offline") return detail;
-    if (state === "partial")
-      return `protected without ${listed((leftOut ?? []).flatMap(({ key, isData }) => (isData ? key : [])))}`;
+    if (state === "partial") return `would start without ${listed(missingData(one))}`;
     return detail === "" || detail.length > LONGEST_DETAIL ? label : `${label} (${detail})`;
   };
   const groups = Map.groupBy(
     guests.filter(({ state }) => state !== "protected"),
     verdictOf,
   );
-  return shortened(
-    [...groups].map(([verdict, some]) => `${titleOf(some)}: ${verdict}.${dataOf(some, nowMs)}`),
-  );
+  const command = leaveOutCommand(guests);
+  return [
+    ...shortened([...groups].map(([verdict, some]) => `${titleOf(some)}: ${verdict}.${dataOf(some, nowMs)}`)),
+    ...(command ? [`If you can do without that data in an outage: ${command}`] : []),
+  ];
 }
 
 /** A longer one is an error message, which its alert has had. */

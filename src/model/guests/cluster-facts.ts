@@ -13,6 +13,7 @@ import type { HaConfig } from "../../pve/ha/rules.ts";
 import { type Vnet, vnetsOf } from "../../pve/vnets.ts";
 import { BACKUP_COPIES_STATE, type BackupCopy } from "../records/backup-copies.ts";
 import { BACKUP_LISTINGS_STATE, type BackupListing } from "../records/backup-listings.ts";
+import { LEFT_OUT_STATE, type LeftOutRecords, NOTHING_LEFT_OUT } from "../records/left-out.ts";
 import { NETWORK_FILE, NETWORK_STATE, type NetworkTable } from "../records/network.ts";
 import { NEEDED_STATE, type RecordedNeed } from "../records/no-quorum.ts";
 import { NODE_LANS_STATE, type NodeLans } from "../records/node-lans.ts";
@@ -50,6 +51,7 @@ export interface ClusterFacts {
   readonly backupCopies: readonly BackupCopy[];
   /** Which guests were running when their nodes last looked. */
   readonly guestPower: readonly GuestPower[];
+  readonly leftOut: LeftOutRecords;
 }
 
 /** By a name that can serve as that of a probe. Any of these files may be missing. */
@@ -79,6 +81,7 @@ export const CLUSTER_FILES = {
   backupListings: BACKUP_LISTINGS_STATE.path,
   backupCopies: BACKUP_COPIES_STATE.path,
   guestPower: RUNNING_STATE.path,
+  leftOut: LEFT_OUT_STATE.path,
 } as const;
 
 /** `textOf` gets a path from CLUSTER_FILES. */
@@ -108,6 +111,7 @@ export function parseClusterFacts(textOf: (path: string) => string | undefined):
     listings: usableState(BACKUP_LISTINGS_STATE, textOf(BACKUP_LISTINGS_STATE.path))?.listings ?? [],
     backupCopies: usableState(BACKUP_COPIES_STATE, textOf(BACKUP_COPIES_STATE.path))?.backupCopies ?? [],
     guestPower: usableState(RUNNING_STATE, textOf(RUNNING_STATE.path))?.guestPower ?? [],
+    leftOut: usableState(LEFT_OUT_STATE, textOf(LEFT_OUT_STATE.path)) ?? NOTHING_LEFT_OUT,
     networkError: network ? undefined : stateError(NETWORK_STATE, textOf(NETWORK_FILE)),
   };
 }

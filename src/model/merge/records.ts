@@ -42,6 +42,7 @@ const INCIDENTAL = new Set([
   "nodeLans",
   "listings",
   "guestPower",
+  "hostData",
   "replicas",
   "covered",
   "trouble",

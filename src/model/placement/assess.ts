@@ -21,6 +21,7 @@ import { checkSpace } from "./checks/space.ts";
 import { checkAvoided, checkHa, checkProperties } from "./checks/state.ts";
 import { replicaNodes } from "./checks/unreplicated.ts";
 import { checkVolumes } from "./checks/volumes.ts";
+import { withItems } from "./left-out.ts";
 import { memoryNeedOf } from "./memory.ts";
 import type { NodeFacts } from "./node-facts.ts";
 import { failsOverOnlyByName } from "./routers.ts";
@@ -55,7 +56,7 @@ export function assessGuest(
     node: node.name,
     source,
     obstacles,
-    adjustments: [...context.adjustments.values()],
+    adjustments: [...context.adjustments.values()].map((one) => withItems(cluster, guest, one)),
     cards: context.cards,
     unknowns: [...context.unknowns],
     remarks: [...context.remarks],

@@ -75,6 +75,21 @@ export interface Adjustment {
   readonly why: string;
   /** What makes the adjustment unnecessary, while the guest's own node is up. */
   readonly fix: string;
+  /** The data or the scripts that it leaves out. */
+  readonly items?: readonly LeftOutItem[];
+}
+
+export interface LeftOutItem {
+  /** Its volume, path or mapping, by which the owner's choice is recorded. */
+  readonly id: string;
+  /** Such as "/mnt/hdd/pictures" or "scsi1". */
+  readonly name: string;
+  /** Such as "2.1 GB" or "at most 1.4 TB". It is null if that is unknown. */
+  readonly size: string | null;
+  /** The owner has chosen that the guest fails over without it. */
+  readonly isChosen: boolean;
+  /** It is a new disk, which the next sync brings. */
+  readonly isAwaited?: true;
 }
 
 export interface Assessment {
@@ -146,6 +161,11 @@ export interface AssessOptions {
 /** Whether the guest's services may do damage with this adjustment, such as by writing to an empty mount point. */
 export function isRisky({ kind }: Adjustment): boolean {
   return kind === "data" || kind === "script";
+}
+
+/** Whether the adjustment is risky, and the owner has not chosen it. A failover then asks, and the guest is not protected. */
+export function needsConsent(adjustment: Adjustment): boolean {
+  return isRisky(adjustment) && adjustment.items?.every(({ isChosen }) => isChosen) !== true;
 }
 
 export type Verdict = "starts" | "adjusted" | "unknown" | "blocked" | "unprotected";

@@ -10,13 +10,19 @@ import type { ProtectionPlan } from "./types.ts";
 /** Adding up a directory on a hard disk can take hours. Its file system then gives an upper limit. */
 const SECONDS = 3;
 
-/** Returns sizes such as "2.1 GB" or "at most 1.4 TB" by path. A path that could not be measured has none. */
-export async function measureBindMounts(
+export function measureBindMounts(
   home: Reader,
   plans: readonly ProtectionPlan[],
 ): Promise<Map<string, string>> {
   const disks = plans.flatMap(leftOutDisks).filter(({ reason }) => reason === "bind-mount");
-  const paths = [...new Set(disks.map(({ volume }) => volume.volid))];
+  return measureDirectories(home, [...new Set(disks.map(({ volume }) => volume.volid))]);
+}
+
+/** Returns sizes such as "2.1 GB" or "at most 1.4 TB" by path. A path that could not be measured has none. */
+export async function measureDirectories(
+  home: Reader,
+  paths: readonly string[],
+): Promise<Map<string, string>> {
   if (paths.length === 0) return new Map();
   const probes = paths.flatMap((path, index): [string, Probe][] => [
     [`du${index}`, { argv: ["du", "-sx", "-B1", "--", path], seconds: SECONDS }],

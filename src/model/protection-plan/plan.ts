@@ -34,8 +34,8 @@ import { isSameLocation } from "../../pve/guests/storage-location.ts";
 import { findClash, holdsDisksOf, replicaStorage, thinStoragesOn } from "../../pve/guests/storage-on-node.ts";
 import { type JobKind, jobsOf } from "../../pve/replication/jobs.ts";
 import { fileContentOf } from "../../pve/traits/content-types.ts";
-import { isSameOnEveryNode } from "../storages/locate.ts";
 import { isSplitByRename } from "../storages/renamed-storage.ts";
+import { holdsData } from "./host-paths.ts";
 import { kindOfStorage, type Question, remedyFor, withRoom } from "./remedies.ts";
 import type {
   PlanFacts,
@@ -68,9 +68,11 @@ export function replicatedDisks({ disks }: ProtectionPlan): ReplicatedDisk[] {
 
 /** What the owner has to know that the replica lacks. */
 export function leftOutDisks({ disks }: ProtectionPlan): UnreplicatedDisk[] {
-  return disks.flatMap((disk) =>
-    disk.fate === "left-out" && disk.use !== "former" && disk.use !== "memory" ? disk : [],
-  );
+  return disks
+    .flatMap((disk) =>
+      disk.fate === "left-out" && disk.use !== "former" && disk.use !== "memory" ? disk : [],
+    )
+    .filter(({ volume }) => volume.storageId !== undefined || holdsData(volume.volid, true));
 }
 
 /**
@@ -154,8 +156,8 @@ function kindOf(
 /** The directories that `lxc.mount.entry` binds into a container. No replication looks at these lines. */
 function rawMountsOf(guest: GuestSetup): UnreplicatedDisk[] {
   const slot = "lxc.mount.entry";
-  const sources = (guest.settings.get(slot)?.match(unix(/^\/\S*/gm)) ?? []).filter(
-    (path) => !path.startsWith("/dev/") && !isSameOnEveryNode(path),
+  const sources = (guest.settings.get(slot)?.match(unix(/^\/\S*/gm)) ?? []).filter((path) =>
+    holdsData(path, false),
   );
   return [...new Set(sources)].map((volid) => ({
     volume: { slot, role: "mount", volid, storageId: undefined, options: new Map(), isCdrom: false },

@@ -64,6 +64,7 @@ const IDENTITIES: Readonly<Record<string, readonly string[]>> = {
   adjustments: ["key", "section"],
   rehearsals: ["node"],
   nodeLans: ["node"],
+  hostData: ["node", "id"],
   restores: ["guest", "node", "vmid"],
   routers: ["guest", "node"],
   switches: ["guest", "node"],

@@ -7,6 +7,7 @@ import { CONFLICTS_STATE } from "../records/conflicts.ts";
 import { DECISIONS_STATE } from "../records/decisions.ts";
 import { FAILOVERS_STATE } from "../records/failover-format.ts";
 import { LAN_STATE } from "../records/lan-move.ts";
+import { LEFT_OUT_STATE } from "../records/left-out.ts";
 import { migrationState } from "../records/migration.ts";
 import { NETWORK_STATE } from "../records/network.ts";
 import { NEEDED_STATE } from "../records/no-quorum.ts";
@@ -191,6 +192,14 @@ export const CLUSTER_WIDE_FILES: readonly Installed[] = [
     undo: "delete",
     state: RUNNING_STATE,
     isShareable: true,
+  },
+  {
+    names: ["/etc/pve/tailmox-left-out.json"],
+    purpose: "The data that you have chosen to leave out of failovers, and the sizes of bind mounts",
+    createdBy: "`replicate --leave-out` and `tailmox-config.service`",
+    leave: "delete",
+    undo: "delete",
+    state: LEFT_OUT_STATE,
   },
   {
     names: ["/etc/pve/tailmox-adjustments.json"],

@@ -1,3 +1,4 @@
+import { chooseToLeaveOut } from "../../unit/health/figures/views.ts";
 import { dashboardOn, GUESTS, homeWith, household, withFuse } from "../../unit/health/figures/stories.ts";
 
 export type States = Awaited<ReturnType<typeof readStates>>;
@@ -6,6 +7,7 @@ export type States = Awaited<ReturnType<typeof readStates>>;
 export async function readStates() {
   const lived = await household(homeWith(GUESTS), async ({ sim, passDays }) => {
     await passDays(3);
+    await chooseToLeaveOut(sim, ["103"]);
     const { view: healthy } = await dashboardOn(sim, "pve1");
     await sim.crash("pve1");
     await sim.wait(6 * 60_000);

@@ -21,7 +21,7 @@ import {
   type Assessment,
   type AssessOptions,
   formatAdjustments,
-  isRisky,
+  needsConsent,
   type Obstacle,
 } from "../../../model/placement/assessment.ts";
 import { type NodeFacts, readNodeFacts } from "../../../model/placement/node-facts.ts";
@@ -294,11 +294,11 @@ export function complete({ replicas: all, facts, tasks }: Survey, placed: Placed
 export const MISSING_DATA = "missing-data";
 
 function lacksData({ adjustments }: Assessment): boolean {
-  return adjustments.some(isRisky);
+  return adjustments.some(needsConsent);
 }
 
 function leaveForData({ guest, ...assessment }: Placed): Left {
-  const risky = assessment.adjustments.filter(isRisky);
+  const risky = assessment.adjustments.filter(needsConsent);
   const reasons = [...new Set(risky.map(({ why }) => why))].join("; ");
   const why = `${reasons} (to start it ${formatAdjustments(risky)}, add --accept-risk ${MISSING_DATA})`;
   return { guest, why, assessment };

@@ -1,5 +1,6 @@
 import { listed } from "../../../format.ts";
 import type { GuestFigures } from "../../figures/schema.ts";
+import { leaveOutCommand } from "../../figures/states.ts";
 import type { ClusterView } from "../view.ts";
 import { age, capitalized, exactTime, sentence } from "./format.ts";
 import { leadingSituation } from "./headline.ts";
@@ -142,6 +143,7 @@ function Protection({ guest, view }: { guest: GuestFigures; view: ClusterView })
   const tone = state === "unprotected" || state === "blocked" ? "broken" : level;
   const outcome = state === "down" ? affected?.text : level === "good" && `starts on ${target}`;
   const remark = state === "down" && affected?.state === "skipped" ? affected.remark : detail;
+  const choice = state === "partial" && leaveOutCommand([guest]);
   const hasFailedBackup = view.copies.some(
     (one) => one.guest === guest.guest && one.kind === "backup" && !one.ok,
   );
@@ -155,11 +157,16 @@ function Protection({ guest, view }: { guest: GuestFigures; view: ClusterView })
       {reach && <small class={reach.isReachable ? "" : "warning"}>{sentence(reach.text)}.</small>}
       {hasFailedBackup && <small class="warning">Its last backup has failed.</small>}
       {transfer && <Progress transfer={transfer} isNamed={state === "first-sync"} />}
-      {[...(level === "good" ? [] : fixes), ...(reach?.fixes ?? [])].map((fix) => (
+      {[...fixes, ...(reach?.fixes ?? [])].map((fix) => (
         <small key={fix} class="fix">
           <b>Fix:</b> {fix}
         </small>
       ))}
+      {choice && (
+        <small class="fix">
+          <b>To do without it:</b> {choice}
+        </small>
+      )}
     </>
   );
 }
@@ -183,16 +190,16 @@ function Progress({
   );
 }
 
-function LeftOut({ guest: { leftOut, fixes, level } }: { guest: GuestFigures }) {
+function LeftOut({ guest: { leftOut } }: { guest: GuestFigures }) {
   if (!leftOut?.length) return <span class="quiet">{leftOut ? "nothing" : "–"}</span>;
   const hasData = leftOut.some(({ isData }) => isData);
   return (
     <details>
-      <summary class={hasData ? "warning" : ""}>
-        {listed(leftOut.map(({ key }) => key))}{" "}
+      <summary class={leftOut.some(({ needsChoice }) => needsChoice) ? "warning" : ""}>
+        {listed(leftOut.map(({ name }) => name))}{" "}
         <small>{hasData ? "data" : leftOut.length === 1 ? "a device" : "devices"}</small>
       </summary>
-      {[...leftOut.map(({ why }) => why), ...(level === "good" ? fixes.map(sentence) : [])].map((text) => (
+      {[...new Set(leftOut.map(({ why }) => why))].map((text) => (
         <small key={text}>{text}.</small>
       ))}
     </details>

@@ -181,7 +181,7 @@ test("a mount point that the backup omits takes no room, and one that it contain
     );
     expect(lastWrites(sim, "pve2")).toEqual([saved[0], saved[2]]);
     expect(placesOf(sim)).toEqual(["mp1 on local-lvm", "rootfs on local-lvm"]);
-    expect(said(sim)).toContain("without mp0");
+    expect(said(sim)).toContain("without /films (966 GB)");
   }));
 
 test("a VM gets its cloud-init drive from the restore", () =>

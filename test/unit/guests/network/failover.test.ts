@@ -316,7 +316,7 @@ test("the protection list says whether a guest will be reachable", () =>
       `net0 stays reachable as ${ADDRESS}`,
       "NOT REACHABLE there: the address of net0 is not known",
       "net0 stays on its LAN",
-      "Of these, 1 would not be reachable.",
+      "1 guest would start, but not be reachable.",
       "Fix 101: tailmox network set 101 --card net0 --address ADDRESS",
     ])
       expect(text).toContain(part);

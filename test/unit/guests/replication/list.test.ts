@@ -1,5 +1,5 @@
 import { expect, test } from "bun:test";
-import { listReplicas } from "../../../../src/guests/replication/list.ts";
+import { listReplicas, readReplicaList } from "../../../../src/guests/replication/list.ts";
 import { listLines } from "../../../../src/guests/replication/list-lines.ts";
 import { addBackupStorage, addThinGuest, backUp } from "../../../sim/programs/backups.ts";
 import { JOBS } from "../../../sim/programs/replication.ts";
@@ -8,7 +8,8 @@ import { Exit } from "../../../sim/world.ts";
 import { DISK, jobsText, replicate } from "./simulated.ts";
 
 async function list(sim: Simulator, node = "pve1"): Promise<string> {
-  return listLines(await sim.run(node, listReplicas), sim.clock.now()).join("\n");
+  const { guests, figures } = await sim.run(node, readReplicaList);
+  return listLines(guests, sim.clock.now(), undefined, figures).join("\n");
 }
 
 const replicas = ["pve2"];
@@ -89,7 +90,7 @@ test("a replica on a node that is down has its last known age, and no promise", 
     await sim.crash("pve2");
     const text = await list(sim);
     expect(text).toMatch(/pve2 +1 min ago +unknown/);
-    expect(text).toEndWith("0 of 1 guest survives the loss of its node. For 1, that is not known.");
+    expect(text).toContain("0 of 1 guest is protected. Guest 100 waits for a node that is offline.");
   }));
 
 test("a replica that was deleted has no age, whatever the job has recorded", () =>

@@ -1,5 +1,6 @@
 /** What the dashboard, `status` and the metrics say about two default hosts. */
 
+import { chooseToLeaveOut } from "./views.ts";
 import { expect, test } from "bun:test";
 import type { Figures } from "../../../../src/health/figures/schema.ts";
 import { headlineOf } from "../../../../src/health/monitor/page/headline.ts";
@@ -23,9 +24,14 @@ test(
       await passDays(3, 1e9);
       await runAdvice(sim, "qm snapshot 101 before-update", "pve1");
       await passDays(1, 1e9);
+      expect(headlineOf((await dashboardOn(sim, "pve2")).view)).toMatchObject({
+        level: "danger",
+        headline: "5 of 6 guests are protected",
+        notes: [expect.stringMatching(/^Guest 103 \(photos\) would start without \/mnt\/hdd\/pictures \(.*B\)\.$/)],
+      });
+      await chooseToLeaveOut(sim, ["103"]);
       const page = await dashboardOn(sim, "pve2");
       expect(headlineOf(page.view)).toMatchObject({ level: "good", headline: "All 6 guests are protected" });
-      expect(page.summary.notes).toEqual(["Guest 103 (photos) would start without mp0."]);
       expect(page.guests?.map(({ leftOut }) => leftOut?.map(({ key }) => key).join())).toEqual([
         "",
         "usb0",
@@ -53,7 +59,7 @@ test(
         expect(parts.points).toBeGreaterThan(5e9);
         expect(bytesPerDay).toBeWithin(0.5e9, 2.5e9);
       }
-      expect(page.metrics).toContain('tailmox_guests{state="protected"} 5\n');
+      expect(page.metrics).toContain('tailmox_guests{state="protected"} 6\n');
       expect(page.metrics).toContain(
         `tailmox_guest_restore_points{guest="101",node="pve1"} ${listed.length}\n`,
       );
@@ -88,7 +94,7 @@ test(
       const node = command.replace("tailmox failover ", "");
       await sim.run(
         on.node,
-        failover({ node, all: false, acceptRisks: ["alone", "missing-data", "second-start"] }),
+        failover({ node, all: false, acceptRisks: ["alone", "second-start"] }),
       );
       expect<unknown>(sim.node("pve2").running.size).toBe(starting);
       const moved = await dashboardOn(sim, "pve2");
@@ -112,6 +118,7 @@ test(
     household(
       homeWith([...GUESTS.slice(0, 4), withFuse("a"), withFuse("b")], 250),
       async ({ sim, passDays }) => {
+        await chooseToLeaveOut(sim, ["103"]);
         const page = await dashboardOn(sim, "pve1");
         expect(page.view.findings.filter(({ level }) => level !== "advice")).toEqual([]);
         expect(headlineOf(page.view)).toMatchObject({

@@ -109,9 +109,9 @@ const ENTRY = "lxc.mount.entry";
 cases("containers", [
   [`${CT}cores: 64\narch: i386`, "starts"],
   [`${CT}arch: arm64`, "blocked: it is built for arm64, but b is x86_64"],
-  [`${CT}mp0: /mnt/x,mp=/x`, "starts without mp0", THERE],
+  [`${CT}mp0: /mnt/x,mp=/x`, "starts without /mnt/x", THERE],
   [`${CT}mp0: /mnt/x,mp=/x,shared=1`, "starts", THERE],
-  [`${CT}mp0: /mnt/x,mp=/x,shared=1`, "starts without mp0", { files: { "/mnt/x": "absent" } }],
+  [`${CT}mp0: /mnt/x,mp=/x,shared=1`, "starts without /mnt/x", { files: { "/mnt/x": "absent" } }],
   [
     `${CT}mp0: /mnt/x,mp=/x,shared=1`,
     "starts; unknown: /mnt/x is empty on b, so its file system may not be mounted there",

@@ -95,7 +95,7 @@ test.each([
   ["scsi1: s:1/d.raw", "starts without scsi1"],
   ["ide2: s:iso/x.iso,media=cdrom", "starts without the CD in ide2"],
   ["hookscript: s:snippets/h", "starts without hookscript"],
-  [`${CT}mp0: /mnt/x/films,mp=/films,shared=1`, "starts without mp0"],
+  [`${CT}mp0: /mnt/x/films,mp=/films,shared=1`, "starts without /mnt/x/films"],
 ])("%j is missing only if its server is supposed to fail", (config, expected) => {
   const files = {
     "s:1/d.raw": "file",
