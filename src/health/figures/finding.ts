@@ -10,7 +10,7 @@ import type { KnownGuests } from "../situation/guests.ts";
 import { figuresOf } from "./figures.ts";
 import type { GuestState } from "./states.ts";
 
-/** These last until the owner acts. The other states of danger always have a finding of their own. */
+/** These last until the owner acts, and so may an old backup. The other states of danger always have a finding of their own. */
 const LASTING: readonly GuestState[] = ["unprotected", "blocked", "same-site", "partial"];
 
 /**
@@ -28,7 +28,8 @@ export function heartbeatFindings(
     .filter(({ id, level }) => level !== "advice" && leavesUnprotected(id))
     .flatMap(guestsOf);
   const exposed = (figuresOf(facts, known, nowMs).guests ?? []).filter(
-    ({ guest, state }) => LASTING.includes(state) && !reported.includes(guest),
+    ({ guest, state, source }) =>
+      (LASTING.includes(state) || (state === "behind" && source === "backup")) && !reported.includes(guest),
   );
   if (exposed.length === 0) return [];
   const guests = exposed.map(({ guest }) => guest);
@@ -38,7 +39,7 @@ export function heartbeatFindings(
       level: "danger",
       members: [...new Set(exposed.map(({ node }) => node))],
       guests,
-      what: `a failover would not start ${formatGuests(guests)}, or not with all data`,
+      what: `a failover would not start ${formatGuests(guests)}, or not with complete and recent data`,
       why: `The heartbeat stops while a guest is not protected, because ${HEARTBEAT_COVERS.key} is protection.`,
       fix: "tailmox status says what each guest lacks, and how to add it or to do without it",
     },

@@ -12,9 +12,9 @@ import {
   verdictOf,
 } from "../../model/placement/assessment.ts";
 import { replicaNodes } from "../../model/placement/checks/unreplicated.ts";
-import { isRecentBackup } from "../../model/protection-plan/backup-age.ts";
 import { formatItem, volumeItem } from "../../model/placement/left-out.ts";
 import { failsOverUnasked, mayHaveRun } from "../../model/placement/selection.ts";
+import { isRecentBackup } from "../../model/protection-plan/backup-age.ts";
 import { leftOutDisks, stepOf } from "../../model/protection-plan/plan.ts";
 import { whyOf } from "../../model/protection-plan/wording.ts";
 import { isOpen } from "../../model/records/failovers.ts";

@@ -1,5 +1,5 @@
-import { chooseToLeaveOut } from "../../unit/health/figures/views.ts";
 import { dashboardOn, GUESTS, homeWith, household, withFuse } from "../../unit/health/figures/stories.ts";
+import { chooseToLeaveOut } from "../../unit/health/figures/views.ts";
 
 export type States = Awaited<ReturnType<typeof readStates>>;
 

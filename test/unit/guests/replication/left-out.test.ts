@@ -55,7 +55,7 @@ test.each(["thin", "zfs"] as const)(
       await expectCurrentReplica(sim);
       expect(textOf(sim).includes("replicate=0")).toBe(kind === "zfs");
       expect((await sim.run("pve1", listReplicas))[0]?.protection?.text).toBe(
-        "starts on pve2 without /srv/5 (4.1 kB) and /srv/6 (4.1 kB)",
+        "starts on pve2 without /srv/5 and /srv/6",
       );
 
       // A second change must not hide in the alert that has been sent.

@@ -31,15 +31,16 @@ test("each guest has a verdict, and the summary is followed by the fixes", () =>
       101 mail   pve1  pve2     4 min ago  CANNOT START: pve2 has 8 CPUs, but it needs
                                            12
       102        pve1  pve2     4 min ago  starts on pve2 without usb0
-      103        pve1  pve2     4 min ago  starts on pve2 without mp0
+      103        pve1  pve2     4 min ago  starts on pve2 without /srv/films
           mp0 is a bind mount of /srv/films
       104        pve1  -        -          NOT PROTECTED
       105        pve1  -        -          NOT PROTECTED
       106        pve1  -        -          starts on pve2
       900        pve1  -        -          -
 
-      4 of 7 guests survive the loss of their node.
-      Of these, 1 would start without a disk, a directory or a script.
+      3 of 7 guests are protected. Guests 104 and 105 are not protected. Guest 101
+        (mail) cannot start elsewhere. Guest 103 would start without /srv/films.
+      If you can do without that data in an outage: tailmox replicate --leave-out 103
       Fix 101: on pve1: qm set 101 --cores 8
       Fix 103: copy the files of bind mounts to another site yourself, because
         Proxmox's backups skip them too (tailmox help everyday)
@@ -71,7 +72,8 @@ test.each([2, 3])("with the guest's node down, one of %i nodes lists its name, a
       100 files  pve1  pve2     7 min ago  starts on pve2
       101 test   pve1  -        -          NOT PROTECTED
 
-      1 of 2 guests survive the loss of their node.
+      0 of 2 guests are protected. Guest 101 (test) is not protected. Guest 100
+        (files) is down, and can start elsewhere.
       pve1 is unreachable. If it has failed: tailmox failover pve1"
     `);
   }),
@@ -141,6 +143,6 @@ test.each([
       /100 .*NOT PROTECTED\n101 .*restores on pve2 from a backup \(30 min old\)[\s\S]*Fix 100: tailmox replicate 100 pve2/,
     );
     expect(text).toContain(warning);
-    expect(text).toContain("1 of 2 guests survive");
+    expect(text).toContain("1 of 2 guests is protected");
   }),
 );

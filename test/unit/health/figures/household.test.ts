@@ -1,6 +1,5 @@
 /** What the dashboard, `status` and the metrics say about two default hosts. */
 
-import { chooseToLeaveOut } from "./views.ts";
 import { expect, test } from "bun:test";
 import type { Figures } from "../../../../src/health/figures/schema.ts";
 import { headlineOf } from "../../../../src/health/monitor/page/headline.ts";
@@ -12,6 +11,7 @@ import { limitUplinks } from "../../../sim/uplink.ts";
 import { failover } from "../../guests/failover/on-simulator.ts";
 import { returnHome } from "../../setup/home-story.ts";
 import { dashboardOn, GUESTS, homeWith, household, statusOn, withFuse } from "./stories.ts";
+import { chooseToLeaveOut } from "./views.ts";
 
 const statesOf = ({ guests }: Pick<Figures, "guests">) => guests?.map(({ state }) => state).join(" ");
 const sum = (parts: Readonly<Record<string, number>>) => Object.values(parts).reduce((a, b) => a + b, 0);
@@ -27,7 +27,9 @@ test(
       expect(headlineOf((await dashboardOn(sim, "pve2")).view)).toMatchObject({
         level: "danger",
         headline: "5 of 6 guests are protected",
-        notes: [expect.stringMatching(/^Guest 103 \(photos\) would start without \/mnt\/hdd\/pictures \(.*B\)\.$/)],
+        notes: [
+          expect.stringMatching(/^Guest 103 \(photos\) would start without \/mnt\/hdd\/pictures \(.*B\)\.$/),
+        ],
       });
       await chooseToLeaveOut(sim, ["103"]);
       const page = await dashboardOn(sim, "pve2");
@@ -92,10 +94,7 @@ test(
       const [{ on, command, starting } = { on: { node: "" }, command: "" }] = page.outages;
       expect(outage.view.situation?.next?.command).toBe(command);
       const node = command.replace("tailmox failover ", "");
-      await sim.run(
-        on.node,
-        failover({ node, all: false, acceptRisks: ["alone", "second-start"] }),
-      );
+      await sim.run(on.node, failover({ node, all: false, acceptRisks: ["alone", "second-start"] }));
       expect<unknown>(sim.node("pve2").running.size).toBe(starting);
       const moved = await dashboardOn(sim, "pve2");
       expect(moved.summary.protected).toBe(0);

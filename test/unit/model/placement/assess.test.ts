@@ -65,7 +65,11 @@ cases("disks", [
   ["scsi1: zfs:vm-1-disk-1,replicate=no", "starts without scsi1", TWO_DISKS],
   ["efidisk0: lvm:vm-1-disk-0\ntpmstate0: lvm:vm-1-disk-1", "starts without efidisk0 and tpmstate0"],
   ["unused0: lvm:vm-1-disk-0\n[old]\nscsi1: lvm:vm-1-disk-1", "starts"],
-  ["scsi1: /dev/disk/by-id/x", "starts without scsi1", { files: { "/dev/disk/by-id/x": "device" } }],
+  [
+    "scsi1: /dev/disk/by-id/x",
+    "starts without /dev/disk/by-id/x",
+    { files: { "/dev/disk/by-id/x": "device" } },
+  ],
   ["scsi1: /dev/disk/by-id/x,shared=1", "starts", { files: { "/dev/disk/by-id/x": "device" } }],
   ["scsi0: ceph:vm-1-disk-0", "starts"],
   [
@@ -266,7 +270,7 @@ cases("devices", [
   ["hostpci0: mapping=gpu", "starts without hostpci0", mapped(`${GPU} 8`)],
   ["hostpci0: mapping=gpu,pcie=1", "starts without hostpci0", mapped(`${GPU} -`)],
   ["virtiofs0: media", "starts", mapped("has virtiofsd")],
-  ["virtiofs0: dirid=media", "starts without virtiofs0", mapped("")],
+  ["virtiofs0: dirid=media", "starts without the directory media", mapped("")],
   ["rng0: source=/dev/hwrng", "starts with rng0 from /dev/urandom"],
   ["vga: virtio-gl,memory=64", "starts without 3D acceleration"],
 ]);

@@ -141,7 +141,7 @@ test("an older backup elsewhere counts if the newest one is lost", () => {
 test.each([
   ["c", "", "which has to start first"],
   ["b", "", "whose address the nodes cannot reach"],
-  ["c", "scsi1: /dev/sdb,replicate=0", "which starts without scsi1"],
+  ["c", "scsi1: /dev/sdb,replicate=0", "which starts without /dev/sdb"],
 ])("a storage whose server starts on %s with %j is one %s", (node, config, expected) => {
   const files = filesWith("iscsi: s; portal vm");
   const guests = [
