@@ -59,7 +59,7 @@ describeLab("the pools of two nodes run full", () => {
 
   test("no guest survives on a full pool, and a failover changes nothing", async () => {
     await fillUp("pve2");
-    expect(await says("pve1", "replicate")).toContain("0 of 2 guests survive");
+    expect(await says("pve1", "replicate")).toContain("0 of 2 guests are protected");
     await lab.sh("pve1", `head -c 100k /dev/urandom | zfs-exec dd of=/${SUBVOL}/lost conv=fsync`);
     await fillUp("pve1");
     await crashHost(lab.plan, lab.host("pve1"));

@@ -5,6 +5,7 @@ import { unix } from "../../host/unix-text.ts";
 import { type GuestVolume, nextSettings, propertiesOf, sizeOf, volumesOf } from "../../pve/guests/config.ts";
 import type { GuestSetup } from "../../pve/guests/guest.ts";
 import { haveSameMarks, marksOf } from "../../pve/guests/identity.ts";
+import { needOf } from "../../pve/traits/config-keys.ts";
 import type { ClusterFacts } from "../guests/cluster-facts.ts";
 import { holdsData } from "../protection-plan/host-paths.ts";
 import type { Adjustment, LeftOutItem } from "./assessment.ts";
@@ -55,7 +56,6 @@ export function formatItem({ name, size }: Pick<LeftOutItem, "name" | "size">): 
 /** The directories of its node that hold data of the guest. */
 export function directoriesOf(facts: Facts, guest: GuestSetup): string[] {
   return [...nextSettings(guest)]
-    .filter(([key]) => /^(?:mp\d+|virtiofs\d+|lxc\.mount\.entry)$/.test(key))
     .flatMap(([key, value]) => value.split("\n").flatMap((line) => dataIn(facts, guest, key, line, false)))
     .flatMap(({ path }) => (path === undefined || path.startsWith("/dev/") ? [] : path));
 }
@@ -87,18 +87,19 @@ function dataIn(facts: Facts, guest: GuestSetup, key: string, line: string, isDa
   const [volume] = volumesOf({ settings: new Map([[key, line]]) });
   if (volume)
     return volume.storageId !== undefined || holdsData(volume.volid, true) ? [volumeTaken(volume)] : [];
-  if (key === "lxc.mount.entry" || /^dev\d+$/.test(key)) {
-    const [path = ""] = (/^dev/.test(key) ? (propertiesOf(line, "path").get("path") ?? "") : line).split(
+  const need = needOf(key);
+  if (need === "mountEntries" || need === "device") {
+    const [path = ""] = (need === "device" ? (propertiesOf(line, "path").get("path") ?? "") : line).split(
       unix(/\s/),
     );
     return path.startsWith("/") && holdsData(path, false) ? [{ id: path, name: path, path }] : [];
   }
-  if (/^virtiofs\d+$/.test(key)) {
+  if (need === "virtiofs") {
     const id = propertiesOf(line, "dirid").get("dirid") ?? "";
     const path = mappedPath(facts.mappings.dir, id, guest.home);
     return [{ id, name: path ?? `the directory ${id}`, path }];
   }
-  const address = /^hostpci\d+$/.test(key) && pciAddressOf(facts, guest, line);
+  const address = need === "pci" && pciAddressOf(facts, guest, line);
   const [id = ""] = line.split(",");
   if (facts.leftOut.hostData.some((one) => one.node === guest.home && one.id === address))
     return [{ id, name: `the disks on the controller ${address}` }];

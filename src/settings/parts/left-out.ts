@@ -19,8 +19,9 @@ import {
   unlessEmpty,
 } from "../../model/records/left-out.ts";
 import { AUTO_REPLICATE, BACKUP_COPIES } from "../../model/settings/keys.ts";
-import { nextSettings } from "../../pve/guests/config.ts";
+import { nextSettings, volumesOf } from "../../pve/guests/config.ts";
 import type { GuestSetup } from "../../pve/guests/guest.ts";
+import { needOf } from "../../pve/traits/config-keys.ts";
 
 /** Measuring a directory wakes its disk. */
 const MEASURED_MS = 7 * 86_400_000;
@@ -37,10 +38,7 @@ export const leftOutPart: Part = {
       cluster.config(),
       cluster.guests.list(node),
     ]);
-    const takesFromNode = own.some((guest) =>
-      [...nextSettings(guest).keys()].some((key) => OF_NODE.test(key)),
-    );
-    if (stored === NOTHING_LEFT_OUT && (members.size < 2 || !takesFromNode)) return { steps: [] };
+    if (stored === NOTHING_LEFT_OUT && (members.size < 2 || !own.some(takesFromNode))) return { steps: [] };
     const facts = await readClusterFacts(here);
     const directories = [...new Set(own.flatMap((guest) => directoriesOf(facts, guest)))];
     const controllers = await diskControllers(here, facts, own);
@@ -77,7 +75,15 @@ export const leftOutPart: Part = {
   },
 };
 
-const OF_NODE = /^(?:mp|virtiofs|hostpci)\d+$|^lxc\.mount\.entry$/;
+function takesFromNode(guest: GuestSetup): boolean {
+  const settings = nextSettings(guest);
+  return (
+    volumesOf({ settings }).some(({ volid }) => volid.startsWith("/")) ||
+    [...settings.keys()]
+      .map(needOf)
+      .some((need) => need === "pci" || need === "virtiofs" || need === "mountEntries")
+  );
+}
 
 function names(guest: GuestSetup, id: string): boolean {
   return [...guest.settings.values(), ...nextSettings(guest).values()].some((value) => value.includes(id));
@@ -87,7 +93,7 @@ function names(guest: GuestSetup, id: string): boolean {
 async function diskControllers(here: Reader, facts: ClusterFacts, guests: readonly GuestSetup[]) {
   const addresses = guests.flatMap((guest) =>
     [...nextSettings(guest)].flatMap(
-      ([key, value]) => (/^hostpci\d+$/.test(key) && pciAddressOf(facts, guest, value)) || [],
+      ([key, value]) => (needOf(key) === "pci" && pciAddressOf(facts, guest, value)) || [],
     ),
   );
   const found = [...new Set(addresses)].map(async (address) =>

@@ -1,6 +1,6 @@
 import { describe, expect, test } from "bun:test";
 import { formatFailovers, readFailoverOverview } from "../../../../src/guests/failover/report.ts";
-import { listReplicas } from "../../../../src/guests/replication/list.ts";
+import { readReplicaList } from "../../../../src/guests/replication/list.ts";
 import { listLines } from "../../../../src/guests/replication/list-lines.ts";
 import { deleteSavedData, showSavedData } from "../../../../src/guests/unreplicated/saved-data.ts";
 import { diagnoseCluster } from "../../../../src/health/doctor.ts";
@@ -49,8 +49,10 @@ async function findings(sim: Simulator): Promise<string[]> {
 }
 
 const oneLine = (lines: readonly string[]) => lines.join(" ").replace(/ +/g, " ");
-const replicas = async (sim: Simulator) =>
-  oneLine(listLines(await sim.run("pve3", listReplicas), sim.clock.now()));
+const replicas = async (sim: Simulator) => {
+  const { guests, sites, figures } = await sim.run("pve3", readReplicaList);
+  return oneLine(listLines(guests, sim.clock.now(), sites, figures));
+};
 const failovers = async (sim: Simulator) =>
   oneLine(formatFailovers(await sim.run("pve3", readFailoverOverview), []));
 
@@ -66,7 +68,7 @@ describe("a pool that fills up", () => {
     ] as const) {
       fillPool(sim.node("pve2"), free);
       expect(await findings(sim)).toEqual([expect.stringContaining(finding)]);
-      expect(await replicas(sim)).toContain(`${survivors} of 1 guest survives`);
+      expect(await replicas(sim)).toContain(`${survivors} of 1 guest is protected`);
     }
   });
 

@@ -22,6 +22,7 @@ test.each(HOME_NAMES)(
     afterSetup(readHome(name), async ({ sim }) => {
       await passNight(sim);
       await sim.wait(20 * 60_000);
+      await sim.applySettings();
       await sim.run("pve1", ({ here }) => writeSettings(here, [[HEARTBEAT_COVERS, "protection"]]));
       const monitors = new Monitors(sim);
       const isHeartbeatStopped = async () => {
@@ -48,8 +49,10 @@ test.each(HOME_NAMES)(
 
       sim.devices.splice(0, Infinity, ...sim.devices.filter(({ site }) => site !== sim.node("pve1").site.id));
       await sim.crash("pve1");
-      await sim.run("pve2", failover({ acceptRisks: ["alone"] }));
-      expect([...sim.node("pve2").running.keys()].sort()).toEqual(after.safe);
+      await sim.run("pve2", failover({ acceptRisks: ["alone", "second-start"] }));
+      // A failover also tries the guests for which nothing can be promised.
+      const started = [...sim.node("pve2").running.keys()].filter((id) => after.states[id] !== "unknown");
+      expect(started.sort()).toEqual(after.safe);
       expect(after.page.outages.map(({ starting }) => starting)).toEqual([after.safe.length]);
     }),
   400_000,
