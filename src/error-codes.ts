@@ -188,6 +188,10 @@ const BY_TOPIC = {
     ],
     E_COPY_ROOM: [4, "The target pool has too little free space for the replica."],
     E_COPY_IN_THE_WAY: [4, "Existing data, a ZFS hold, or an unfinished job or failover blocks the action."],
+    E_NODE_MOVED: [
+      4,
+      "The node has returned at another location, and gets no data until you confirm that with `tailmox back`.",
+    ],
     E_COPY_DISK: [4, "The removable disk for seeding cannot be used."],
     E_COPY_FAILED: [5, "The initial sync, a ZFS command, or the handover to Proxmox's replication failed."],
   },

@@ -17,6 +17,9 @@ Run it while the nodes are online. tailmox then confirms that they fetch the
 latest corosync.conf at boot, so that joins, tune and remove can proceed while
 they are offline.
 
+A marked node may return at another location, and gets data there. Never mark
+a node that has been stolen.
+
 Examples:
   tailmox away pve5 pve6
   tailmox away cabin`,
@@ -25,11 +28,14 @@ Examples:
 
 export const backCommand = defineCommand({
   name: "back",
-  summary: "Undo tailmox away: expect these nodes to be online again.",
+  summary: "Undo tailmox away, or confirm that these nodes have moved.",
   args: "<NODE|SITE...>",
   flags: changeFlags,
   help: `Run this on any cluster node. Afterwards, these nodes raise an alert again when
 they are offline.
+
+A node that has returned at another location without tailmox away may have been
+stolen, and gets no data until you confirm its move with this command.
 
 Examples:
   tailmox back pve5`,

@@ -1,5 +1,6 @@
 /** What the alerts need to know about each kind of finding, by its ID. */
 
+import { NODE_MOVED } from "../model/records/node-locations.ts";
 import { REPLICA_CHANGED } from "../model/records/replicas.ts";
 
 const STALE_REPLICA = [
@@ -47,7 +48,7 @@ const UNPROTECTING = [
   ...["unprotected", "hold-failed", "hold-stalled", "takeover-stalled", "backup-job-lost"],
   ...["guest-left-off", "restore-unfinished", "undo-unfinished", "vmid-twice"],
   ...["settings-timer", "thin-pool-unknown", "monitor-silent", "shut-out"],
-  ...["lan-changed", "site-changed", "settings-deleted"],
+  ...["lan-changed", "site-changed", "settings-deleted", NODE_MOVED],
 ];
 
 /**
@@ -79,7 +80,7 @@ const INDEPENDENT = [
   ...["changes-discarded", "changes-set-aside", "changes-unprotected"],
   ...["saved-data-costly", "certificate", "key-expires"],
   ...["clock", "file-system-low", "file-system-full", "storage-low", "storage-full", "unit-disabled"],
-  ...["tailscale-exit-node", "card-missing", "dns-unreachable", "tailnet-name-changed"],
+  ...["tailscale-exit-node", "card-missing", "dns-unreachable", "tailnet-name-changed", NODE_MOVED],
 ];
 
 /** Whether its alert is sent even during an outage of a node that it concerns. */

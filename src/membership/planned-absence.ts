@@ -6,6 +6,8 @@ import { resolveNode } from "../model/names.ts";
 import { catchUpFix, STAYS_BEHIND } from "../model/planned-absence.ts";
 import { PLANNED_ABSENCE_FILE, PLANNED_ABSENCE_STATE } from "../model/records/planned-absence.ts";
 import { findNodeOrSite } from "../model/sites/arguments.ts";
+import { planAcceptance, readEntries, storeLocation } from "../model/sites/moved.ts";
+import { onlineNode } from "../model/splits/online.ts";
 import { currentVoters, fencingWarnings, formatVoters, votesOfVoters } from "../model/votes.ts";
 import { HA_RESOURCES, hasHaResources } from "../pve/ha/resources.ts";
 import { findNode } from "../pve/membership.ts";
@@ -69,7 +71,9 @@ export async function setPlannedAbsence(
       `!! Joins, tune and remove will be refused while ${name} is offline: ${STAYS_BEHIND}. Fix: ${catchUpFix(name)}`,
     );
   }
-  if (Bun.deepEquals(after, before)) return { outcome: "nothing to do", ...result };
+  const locations = undo ? await planLocations(cluster, named, before) : [];
+  const isMarked = Bun.deepEquals(after, before);
+  if (isMarked && locations.length === 0) return { outcome: "nothing to do", ...result };
   const names = named.map(({ name }) => name).join(" and ");
   const isAway = (name: string) => result.spare.includes(name);
   // A QDevice goes offline with its site.
@@ -89,12 +93,12 @@ export async function setPlannedAbsence(
   const usesHa = !undo && hasHaResources(await cluster.here.text(HA_RESOURCES));
   const title = undo
     ? `expect ${names} to be online again, and raise an alert otherwise`
-    : `mark ${names} as away: being offline raises no alert and is not reported as a problem`;
+    : `mark ${names} as away: being offline raises no alert and is not reported as a problem, and neither is a return at another location`;
   const first = undo ? [] : await planForReturn(cluster, status);
   const plan = {
     command: `${undo ? "back" : "away"} ${options.nodes.join(" ")}`,
     title: `Plan for "${status.name}"`,
-    steps: [...first, { title }],
+    steps: [...first, ...locations, ...(isMarked ? [] : [{ title }])],
     forecast:
       after.length === 0
         ? undefined
@@ -109,6 +113,7 @@ export async function setPlannedAbsence(
   };
   if (!(await agreed(plan, options, ui))) return { outcome: "dry run", ...result };
   if (first.length > 0) await applySteps(cluster.here, first, ui.progress);
+  for (const { node, entry } of locations) await storeLocation(cluster.here, node, entry);
   const back = `tailmox ${undo ? "away" : "back"} ${named.map(({ name }) => name).join(" ")}`;
   await state.update({ what: `write ${PLANNED_ABSENCE_FILE}`, undo: back }, (current) => {
     // Another run may have changed the marks of other nodes since the plan was made.
@@ -133,6 +138,36 @@ async function planForReturn(cluster: Cluster, status: ClusterStatus): Promise<S
   return planSmallMessages(status, cluster.here, reach, (work, onProgress) =>
     cluster.withLock("is restarting corosync", work, { onProgress }),
   );
+}
+
+/** `back` also accepts where these nodes are, so that they get data there (src/model/sites/moved.ts). */
+async function planLocations(
+  cluster: Cluster,
+  named: readonly ClusterNode[],
+  marked: readonly { readonly name: string }[],
+) {
+  const entries = (await readEntries(cluster.here)).filter(({ node }) =>
+    named.some(({ name }) => name === node),
+  );
+  const steps = entries.map(async (stored) => {
+    const { node } = stored;
+    const host = await onlineNode(cluster, node);
+    const move = await planAcceptance(cluster.here, stored, host);
+    if (move)
+      return [
+        {
+          node,
+          entry: move.entry,
+          title: `accept the new location of ${node}, and send it data again`,
+          why: move.evidence,
+        },
+      ];
+    const mayBeMoving = !host && marked.some(({ name }) => name === node);
+    return mayBeMoving
+      ? [{ node, entry: undefined, title: `accept the location at which ${node} returns` }]
+      : [];
+  });
+  return (await Promise.all(steps)).flatMap((some) => [...some]);
 }
 
 const FENCED =

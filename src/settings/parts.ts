@@ -28,6 +28,7 @@ import { needsPart } from "./parts/boot-needs.ts";
 import { deletedSettingsPart, settingsCopyPart } from "./parts/deleted-settings.ts";
 import { leftOutPart } from "./parts/left-out.ts";
 import { locationPart } from "./parts/location.ts";
+import { nodeLocationPart } from "./parts/node-location.ts";
 import { removalPart } from "./parts/removal.ts";
 import { runningPart } from "./parts/running.ts";
 import { sitesPart } from "./parts/sites.ts";
@@ -65,6 +66,7 @@ export const PARTS: readonly Part[] = [
   // The sites, on which the later parts depend.
   sitesPart,
   locationPart,
+  nodeLocationPart,
   needsPart,
   storagesPart,
 

@@ -50,6 +50,8 @@ export interface Site {
   readonly id: number;
   readonly prefix: string;
   readonly gatewayMac: string;
+  /** By default it follows from the ID. */
+  readonly publicAddress?: string;
 }
 
 export function siteOf(id: number, prefix = `192.168.${id}`): Site {

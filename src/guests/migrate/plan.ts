@@ -14,6 +14,7 @@ import { readAdjustments } from "../../model/records/adjustments.ts";
 import { readUplinks } from "../../model/records/bandwidth.ts";
 import { sendingMs } from "../../model/records/initial-syncs.ts";
 import { type MigrationRecord, readMigrationRecords } from "../../model/records/migration.ts";
+import { findMove } from "../../model/sites/moved.ts";
 import { expectedRate } from "../../model/uplinks.ts";
 import { isSet } from "../../pve/guests/config.ts";
 import { byBootOrder, type GuestSetup, readSetups } from "../../pve/guests/guest.ts";
@@ -242,6 +243,8 @@ async function findMigration(
   const target = destination.node;
   assertMayMigrate(config, guest, target.name);
   const source = await cluster.node(guest.home);
+  const move = await findMove(source, target);
+  if (move) throw move;
   await destination.assertHasDisks(guest);
   const [runs, uplinks, from, to] = await Promise.all([
     cluster.guests.isRunning(source, guest),

@@ -15,6 +15,7 @@ import { readFailovers } from "../../model/records/failover-file.ts";
 import { isOpen } from "../../model/records/failovers.ts";
 import { PLANNED_ABSENCE_STATE } from "../../model/records/planned-absence.ts";
 import { UPGRADE_RECORD } from "../../model/records/upgrade.ts";
+import { movedProblems, readEntries } from "../../model/sites/moved.ts";
 import { shortageOf } from "../../model/space/decide.ts";
 import { describeSpace } from "../../model/storages/space.ts";
 import type { GuestSetup } from "../../pve/guests/guest.ts";
@@ -36,7 +37,8 @@ async function findObstacle(cluster: Cluster): Promise<string | undefined> {
     if (!online && !away.some((one) => one.name === name)) return `${name} is offline`;
   if ((await readFailovers(here)).some(isOpen)) return "a failover is unfinished";
   if ((await here.text(UPGRADE_RECORD)) !== undefined) return "an upgrade is unfinished";
-  return nodeObstacle(cluster);
+  const [moved] = (await readEntries(here)).flatMap(movedProblems);
+  return moved?.what ?? nodeObstacle(cluster);
 }
 
 /** What must be left for the node beside a clone. A running test ends at half of it. */

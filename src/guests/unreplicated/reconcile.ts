@@ -5,6 +5,7 @@ import { abandonedJobs, pauseJobs, readPauses, wantedJobs } from "../../model/ac
 import { isMigratingWith, mayBeMigrating } from "../../model/activity/read.ts";
 import type { Cluster } from "../../model/cluster.ts";
 import { driver } from "../../model/disks/disks.ts";
+import { propertiesOf } from "../../model/disks/properties.ts";
 import { syncSoon } from "../../model/disks/replicas.ts";
 import type { Scope } from "../../model/disks/volume.ts";
 import { hasConflict } from "../../model/merge/conflicts.ts";
@@ -18,6 +19,7 @@ import {
 } from "../../model/records/failovers.ts";
 import type { HeldGuest } from "../../model/records/holds.ts";
 import { PLANNED_ABSENCE_FILE, parsePlannedAbsence } from "../../model/records/planned-absence.ts";
+import { findMove } from "../../model/sites/moved.ts";
 import { listLostPeriods } from "../../model/splits/periods.ts";
 import { AWAITS_OWNER, isSetAside } from "../../model/splits/set-aside.ts";
 import { readOwner } from "../../pve/files/pve-files.ts";
@@ -139,6 +141,10 @@ async function compare(
   const abandoned = abandonedJobs(pauses, guest, node.name);
   // An instance that runs or is starting has yet to write, so it gets a record as well.
   if (!difference.hasData && outcome === "off" && abandoned.length === 0) {
+    // The guest's node may have been off too, and then has not postponed the job. The hold makes its runs fail.
+    const move =
+      home && job && propertiesOf(job.kind).hasProxmoxJobs ? await findMove(home, node) : undefined;
+    if (move) return waiting(move.message);
     await driver.release(node, scope);
     // A run that failed at the hold, or while the node was off, would otherwise be retried only after up to 30 minutes.
     if (job) await syncSoon(cluster, job, "if it has failed");

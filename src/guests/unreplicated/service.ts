@@ -6,6 +6,7 @@ import { resumableJobs, resumeJobs, returnAfterFailover } from "../../model/acti
 import { findHindrance, mayBeMigrating } from "../../model/activity/read.ts";
 import type { Cluster } from "../../model/cluster.ts";
 import { driver } from "../../model/disks/disks.ts";
+import { propertiesOf } from "../../model/disks/properties.ts";
 import type { Sides } from "../../model/disks/unreplicated.ts";
 import { readFailovers, readOpenFailovers, updateFailovers } from "../../model/records/failover-file.ts";
 import {
@@ -18,6 +19,7 @@ import {
 } from "../../model/records/failovers.ts";
 import { isBeingHandedOver } from "../../model/records/migration.ts";
 import { deleteSavedConfig } from "../../model/records/saved-configs.ts";
+import { assertNotMoved } from "../../model/sites/moved.ts";
 import { hasCurrentFiles } from "../../model/splits/current-files.ts";
 import { knows, readDecision } from "../../model/splits/decisions.ts";
 import { listLostPeriods } from "../../model/splits/periods.ts";
@@ -25,7 +27,7 @@ import { readGuestNumbers, readOwner } from "../../pve/files/pve-files.ts";
 import { findSetup } from "../../pve/guests/guest.ts";
 import { readMembers } from "../../pve/membership.ts";
 import type { ClusterConfig, PveNode } from "../../pve/nodes.ts";
-import type { ReplicationJob } from "../../pve/replication/jobs.ts";
+import { jobsOf, type ReplicationJob } from "../../pve/replication/jobs.ts";
 import { unlessOutOfSpace } from "../../storage/pool.ts";
 import { rememberIfOff } from "../failover/finish.ts";
 import { keepsRunning, leaveRunning, type StopOutcome, stopSecondInstance } from "../failover/instances.ts";
@@ -280,6 +282,10 @@ async function close(
   const nodes = await onlineNodesOf(cluster, config, failover);
   const home = nodes.find(({ name }) => name === config.homes.get(guest));
   for (const node of nodes.filter((one) => one !== home)) {
+    // Proxmox would run a job on ZFS as soon as it is enabled.
+    const isTarget = node.name === failover.fromNode || resuming.includes(node.name);
+    if (home && isTarget && jobsOf(config, guest).some(({ kind }) => propertiesOf(kind).hasProxmoxJobs))
+      await assertNotMoved(home, node);
     // A third node's replica may be newer than the one that the guest started from, and its job would overwrite it.
     const mustCompare =
       node.name === failover.fromNode ? await isProtected(node, failover) : resuming.includes(node.name);
@@ -339,6 +345,7 @@ async function resumeOtherJobs(cluster: Cluster, failovers: readonly Failover[])
     if (!(await cluster.isOnline(target))) return;
     const read = async (name: string) => driver.volumesOf(await cluster.node(name), failover);
     try {
+      await assertNotMoved(await cluster.node(source), await cluster.node(target));
       const [live, volumes] = await Promise.all([read(source), read(target)]);
       if ([...live.values()].some((original) => volumes.get(original.name)?.isAheadOf(original))) return;
       const own = records.filter(({ guest }) => guest === failover.guest);

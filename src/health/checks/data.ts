@@ -162,28 +162,30 @@ function waitingReplications(facts: InspectedCluster): Finding[] {
 /** The job is enabled and has not failed, but it did not run on schedule. */
 function lateReplications({ members }: InspectedCluster): Finding[] {
   return members.flatMap(({ name, lateCopies: late = [] }) =>
-    late.map(({ guest, target, job, schedule, lastMs, repeats, isQueued }) => ({
-      id: "replication-late",
-      level: "danger",
-      members: [name],
-      guests: [guest],
-      dependsOn: [target],
-      what:
-        `replication of guest ${guest} from ${name} to ${target} is overdue: the last sync was on ${utcTime(lastMs)} UTC, ` +
-        `and the schedule is ${schedule}`,
-      why: `If ${name} fails, all changes since then are lost. ${isQueued ? "It has much to send, and waits for the transfer of another guest." : repeats ? "Either a replication run is still sending or hangs, or the scheduler is not starting the jobs." : "This schedule does not repeat."}`,
-      fix: isQueued
-        ? `wait for that transfer to end. To see those that are under way, run on ${name}: systemctl list-units ${quote(syncUnit("*"))}`
-        : repeats && !propertiesOf(kindOfJob(job)).hasProxmoxJobs
-          ? `on ${name}: systemctl stop ${syncUnit(guest)}; tailmox replicate ${guest} ${target}`
-          : runAdvice(
-              members,
-              target,
-              repeats
-                ? `on ${name}: systemctl restart pvescheduler; pvesr run --id ${job} --verbose`
-                : `tailmox replicate ${guest} ${target} --schedule hourly`,
-            ),
-    })),
+    late
+      .filter(({ isPostponed }) => !isPostponed)
+      .map(({ guest, target, job, schedule, lastMs, repeats, isQueued }) => ({
+        id: "replication-late",
+        level: "danger",
+        members: [name],
+        guests: [guest],
+        dependsOn: [target],
+        what:
+          `replication of guest ${guest} from ${name} to ${target} is overdue: the last sync was on ${utcTime(lastMs)} UTC, ` +
+          `and the schedule is ${schedule}`,
+        why: `If ${name} fails, all changes since then are lost. ${isQueued ? "It has much to send, and waits for the transfer of another guest." : repeats ? "Either a replication run is still sending or hangs, or the scheduler is not starting the jobs." : "This schedule does not repeat."}`,
+        fix: isQueued
+          ? `wait for that transfer to end. To see those that are under way, run on ${name}: systemctl list-units ${quote(syncUnit("*"))}`
+          : repeats && !propertiesOf(kindOfJob(job)).hasProxmoxJobs
+            ? `on ${name}: systemctl stop ${syncUnit(guest)}; tailmox replicate ${guest} ${target}`
+            : runAdvice(
+                members,
+                target,
+                repeats
+                  ? `on ${name}: systemctl restart pvescheduler; pvesr run --id ${job} --verbose`
+                  : `tailmox replicate ${guest} ${target} --schedule hourly`,
+              ),
+      })),
   );
 }
 

@@ -40,6 +40,7 @@ const INCIDENTAL = new Set([
   "timings",
   "observers",
   "nodeLans",
+  "nodeLocations",
   "listings",
   "guestPower",
   "hostData",

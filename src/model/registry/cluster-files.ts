@@ -12,6 +12,7 @@ import { migrationState } from "../records/migration.ts";
 import { NETWORK_STATE } from "../records/network.ts";
 import { NEEDED_STATE } from "../records/no-quorum.ts";
 import { NODE_LANS_STATE } from "../records/node-lans.ts";
+import { NODE_LOCATIONS_STATE } from "../records/node-locations.ts";
 import { PLANNED_ABSENCE_STATE } from "../records/planned-absence.ts";
 import { PUT_BACK_STATE } from "../records/put-back.ts";
 import { QDEVICE_STATE } from "../records/qdevice.ts";
@@ -174,6 +175,14 @@ export const CLUSTER_WIDE_FILES: readonly Installed[] = [
     undo: "delete",
     state: NODE_LANS_STATE,
     isShareable: true,
+  },
+  {
+    names: ["/etc/pve/tailmox-node-locations.json"],
+    purpose: "Each node's router and public address, which show that it has been moved or stolen",
+    createdBy: "`tailmox-config.service`",
+    leave: "delete",
+    undo: "delete",
+    state: NODE_LOCATIONS_STATE,
   },
   {
     names: ["/etc/pve/tailmox-needed-guests.json"],

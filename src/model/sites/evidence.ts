@@ -95,7 +95,7 @@ const netmapJson = z.object({
 type OwnAddresses = ReturnType<typeof parseAddresses>;
 
 /** The address in ADDRESS:PORT or [ADDRESS]:PORT. */
-function hostOf(endpoint: string): string {
+export function hostOf(endpoint: string): string {
   return endpoint.replace(/^\[|\]?:\d+$/g, "");
 }
 

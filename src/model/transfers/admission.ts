@@ -7,6 +7,7 @@ import { clock } from "../../host/clock.ts";
 import type { Host } from "../../host/host.ts";
 import { paced } from "../../storage/pipe.ts";
 import type { SpaceClaim, Ticket } from "../records/tickets.ts";
+import { assertNotMoved } from "../sites/moved.ts";
 import { Board } from "./board.ts";
 import { hasSlot, type Link, rateOf, spaceRivals } from "./decide.ts";
 import { type LinkSettings, readLink, readLinkSettings } from "./link.ts";
@@ -33,8 +34,10 @@ export interface Grant {
 const LOOK_MS = 2_000;
 const RENEW_MS = 10_000;
 
+/** Throws E_NODE_MOVED if the target must get no data. */
 export async function withAdmission<T>(request: Request, work: (grant: Grant) => Promise<T>): Promise<T> {
   const { from, to, guest, kind, leftBytes, ownMbit, volume, claims = [] } = request;
+  if (from) await assertNotMoved(from, to);
   const id = [guest, volume ?? kind, from?.name ?? "disk", to.name].join(".").replace(/[^\w.-]/g, "_");
   const sizes = { leftBytes, totalBytes: leftBytes };
   const ticket = { id, guest, from: from?.name, to: to.name, kind, ...sizes, ownMbit, claims: [...claims] };

@@ -152,6 +152,8 @@ export interface LateCopy extends Pick<FailedCopy, "guest" | "target" | "lastMs"
   /** This is false if the schedule names no further times, such as a date in the past. */
   readonly repeats: boolean;
   readonly isQueued?: true;
+  /** Whoever has postponed the job says why, but its replica is late all the same. */
+  readonly isPostponed?: true;
 }
 
 /** A node runs its jobs one after the other, and each may take long over a slow link. */
@@ -167,11 +169,8 @@ function allowedAgeMs(schedule: string, lastMs: number): number | undefined {
 /** `config` is the text of the job files. `nowMs` must come from the node that runs the jobs. */
 export function lateCopies(state: string, config: string, nowMs: number): LateCopy[] {
   const jobs = parseSections(config).map((section) => parseJob(section, undefined));
-  // Whoever has postponed a job says why.
-  const states = parseReplicationState(state).filter(
-    (one) => !isPostponed(one) || 1000 * (one.last_try ?? 0) < nowMs,
-  );
-  return states.flatMap(({ guest, target, fail_count: times, last_sync: last, duration, queued }) => {
+  return parseReplicationState(state).flatMap((one) => {
+    const { guest, target, fail_count: times, last_sync: last, duration, queued } = one;
     const lastMs = last * 1000;
     if (nowMs - lastMs < GRACE.leastMs) return [];
     const job = jobs.find((one) => isSameReplica(one, { guest, target }));
@@ -189,6 +188,7 @@ export function lateCopies(state: string, config: string, nowMs: number): LateCo
         schedule: job.schedule,
         repeats,
         ...(queued && { isQueued: true as const }),
+        ...(isPostponed(one) && 1000 * (one.last_try ?? 0) >= nowMs && { isPostponed: true as const }),
       },
     ];
   });

@@ -10,6 +10,7 @@ import {
   replicaTargets,
   transfersOf,
 } from "../../model/replicas/snippets.ts";
+import { findMove } from "../../model/sites/moved.ts";
 import { onlineNode } from "../../model/splits/online.ts";
 
 /** A file that cannot be copied is not a problem of this part, because `doctor` reports what a replica lacks. */
@@ -30,6 +31,7 @@ export const snippetsPart: Part = {
       ]);
       const differs = (path: string) => own(path) === "" || own(path) !== there(path);
       const outdated = targets.filter((one) => pathsOf([one]).some(differs));
+      if (outdated.length > 0 && (await findMove(cluster.here, target))) return [];
       const { steps } = await planSnippets(cluster, config, outdated);
       return steps.map((step) => ({ ...step, optional: step.title }));
     });

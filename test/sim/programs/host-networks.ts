@@ -1,6 +1,7 @@
 import { INTERFACES } from "../../../src/host/cabling.ts";
 import { Exit, type Program, type SimNode, type Site, type World } from "../world.ts";
 import { devicesOf } from "./lans.ts";
+import { publicAddressOf } from "./paths.ts";
 import { routesOf } from "./routes.ts";
 
 /*
@@ -39,6 +40,11 @@ export function connectTo(node: SimNode, site: Site): void {
   const { addresses } = node.world;
   for (const { mac } of node.ports.filter(({ bridge }) => bridge === "vmbr0"))
     addresses.set(mac, (addresses.get(mac) ?? "").replace(/^.*(?=\.)/, site.prefix));
+}
+
+/** Where Tailscale says that the node can be reached. */
+export function endpointsOf({ world, lanAddress, site }: SimNode): string[] | undefined {
+  return worlds.has(world) ? [lanAddress, publicAddressOf(site)].map((one) => `${one}:41641`) : undefined;
 }
 
 function devices(node: SimNode): object[] {

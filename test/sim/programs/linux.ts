@@ -2,6 +2,7 @@ import { textOf } from "../../../src/host/bytes.ts";
 import { passesFirewall } from "../firewall.ts";
 import { NotSimulated } from "../transport.ts";
 import { type Call, Exit, type Program, type SimNode } from "../world.ts";
+import { endpointsOf } from "./host-networks.ts";
 import { isLocked } from "./replication.ts";
 import { routesOf } from "./routes.ts";
 
@@ -173,7 +174,7 @@ function tailscaleStatus({ world, node }: Call): string {
     Version: "1.102.3",
     TUN: true,
     BackendState: "Running",
-    Self: { ...device(node), Online: node.island < OFFLINE_ISLAND },
+    Self: { ...device(node), Online: node.island < OFFLINE_ISLAND, Addrs: endpointsOf(node) },
     Peer: Object.fromEntries(peers),
   });
 }

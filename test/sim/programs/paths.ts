@@ -1,4 +1,4 @@
-import type { Call, Program, SimNode, World } from "../world.ts";
+import type { Call, Program, SimNode, Site, World } from "../world.ts";
 
 /* The paths below the tunnel, as `tailscale ping` reports them (docs/dev/facts/tailscale.md#ping). */
 
@@ -22,15 +22,22 @@ const QDEVICE_ADDRESS = "100.64.0.99";
 
 function pong({ world, node, args }: Call): string {
   const peer = world.nodeAt(args.at(-1) ?? "");
-  if (peer) return node.reaches(peer) ? pongFrom(node, peer.name, peer.site.id, peer.lanAddress) : "";
+  if (peer) return node.reaches(peer) ? pongFrom(node, peer.name, peer.site, peer.lanAddress) : "";
   return args.at(-1) === QDEVICE_ADDRESS && node.island === world.qdeviceIsland
-    ? pongFrom(node, "qdevice", pathsOf(world).qdeviceSite, `${node.site.prefix}.99`)
+    ? pongFrom(node, "qdevice", { id: pathsOf(world).qdeviceSite }, `${node.site.prefix}.99`)
     : "";
 }
 
-function pongFrom(node: SimNode, name: string, site: number, lanAddress: string): string {
+type Uplink = Pick<Site, "id" | "publicAddress">;
+
+export function publicAddressOf({ id, publicAddress }: Uplink): string {
+  return publicAddress ?? `203.0.113.${id}`;
+}
+
+function pongFrom(node: SimNode, name: string, site: Uplink, lanAddress: string): string {
   const { relayed } = pathsOf(node.world);
-  const direct = site === node.site.id ? `${lanAddress}:41641 in 0s` : `203.0.113.${site}:41641 in 20ms`;
+  const direct =
+    site.id === node.site.id ? `${lanAddress}:41641 in 0s` : `${publicAddressOf(site)}:41641 in 20ms`;
   return `pong from ${name} via ${relayed.has(name) || relayed.has(node.name) ? "DERP(fra) in 40ms" : direct}\n`;
 }
 

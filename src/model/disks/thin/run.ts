@@ -19,6 +19,7 @@ import { readFailovers, readOpenFailovers } from "../../records/failover-file.ts
 import { oldDisksOf } from "../../records/failovers.ts";
 import { isBeingHandedOver } from "../../records/migration.ts";
 import { GUEST_COPIES } from "../../records/protection.ts";
+import { assertNotMoved } from "../../sites/moved.ts";
 import { replicatedGuest } from "../replicated-guest.ts";
 import { assertWorthTrying, sendSync } from "./admit.ts";
 import { dropUnsent, fetchPoints, prunePoints, pruneSyncs, sendPoints } from "./follow.ts";
@@ -47,7 +48,7 @@ interface SyncOptions extends SendOptions {
 type Job = ReplicaId & { readonly id?: string | undefined; readonly limitMbit?: number | undefined };
 type Outcome = { readonly timeMs: number } | "busy" | "stopped";
 
-/** Returns the time of the replica's data. Only one may run for a guest and a target. Throws E_MEMBER_UNREACHED or E_COPY_*. */
+/** Returns the time of the replica's data. Only one may run for a guest and a target. Throws E_MEMBER_UNREACHED, E_NODE_MOVED or E_COPY_*. */
 export async function syncOnce(cluster: Cluster, job: Job, given: SyncOptions = {}): Promise<Outcome> {
   const wait = (reason: string) => {
     given.onWait?.(reason);
@@ -56,6 +57,8 @@ export async function syncOnce(cluster: Cluster, job: Job, given: SyncOptions = 
   const pair = await readPlacedPair(cluster, job);
   const { guest, source, target } = pair;
   if (source.node.name === target.node.name) return "stopped";
+  // This also keeps the replica of an unchanged guest from counting as current.
+  await assertNotMoved(source.node, target.node);
   const reason = (await whyBusy(source.node, guest)) ?? (await whyRefused(pair));
   if (reason) return wait(reason);
   const volumes = thinVolumes(pair);

@@ -10,10 +10,12 @@ import { readLarge, writeLarge } from "../../../sim/large-files.ts";
 import { damagedCopies, rsyncTraffic } from "../../../sim/programs/archive-copies.ts";
 import { runJobNow } from "../../../sim/programs/archive-jobs.ts";
 import { editConfig } from "../../../sim/programs/guest-tasks.ts";
+import { connectTo, playHostNetworks } from "../../../sim/programs/host-networks.ts";
 import { isActive } from "../../../sim/programs/systemd.ts";
 import { killAtEachChange, type Simulator, simulate } from "../../../sim/simulator.ts";
 import { limitUplinks, ratesOf } from "../../../sim/uplink.ts";
-import { largeWrite } from "../../../sim/world.ts";
+import { largeWrite, siteOf } from "../../../sim/world.ts";
+import { mark } from "../../health/changed-hosts/homes.ts";
 import { passNight } from "../../setup/home-story.ts";
 import { bootHome, cutPower, failOverAll } from "../from-backup/two-homes.ts";
 import {
@@ -56,6 +58,21 @@ function expectCopied(sim: Simulator, write: string): void {
   expect(promisesIn(sim)[0]).toMatchObject({ last: { archive: copiesOn(sim, "pve2", "100")[0] } });
   expect(promisesIn(sim)[0]?.obstacle).toBeUndefined();
 }
+
+test("a node that has returned at another location gets no copy until the owner confirms its move", () =>
+  simulate(PAIR, async (sim) => {
+    playHostNetworks(sim);
+    const [first, second] = await secondNight(sim);
+    sim.node("pve2").sync();
+    await sim.crash("pve2");
+    connectTo(sim.node("pve2"), siteOf(7, "192.168.2"));
+    await sim.boot("pve2");
+    await copyNow(sim);
+    expect([lastWritesOn(sim, "pve2"), sim.node("pve2").find(INCOMING_PATH)]).toEqual([[first], []]);
+    await sim.run("pve1", mark("back", "pve2"));
+    await copyNow(sim);
+    expectCopied(sim, second);
+  }));
 
 test("only the difference is sent, and the previous copy goes when the new one is there", () =>
   simulate(PAIR, async (sim) => {

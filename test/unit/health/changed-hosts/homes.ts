@@ -2,6 +2,9 @@ import { expect, test } from "bun:test";
 import { CHECKS, diagnose } from "../../../../src/health/diagnose.ts";
 import { diagnoseCluster, repairCluster } from "../../../../src/health/doctor.ts";
 import type { Finding } from "../../../../src/health/finding.ts";
+import type { Ui } from "../../../../src/host/ui.ts";
+import { setPlannedAbsence } from "../../../../src/membership/planned-absence.ts";
+import type { Cluster } from "../../../../src/model/cluster.ts";
 import { playHostNetworks } from "../../../sim/programs/host-networks.ts";
 import { type Layout, type Simulator, simulate } from "../../../sim/simulator.ts";
 
@@ -32,6 +35,11 @@ export async function doctor(sim: Simulator, on = "pve1"): Promise<readonly Find
   const { findings } = await sim.run(on, (cluster) => diagnoseCluster(cluster, OPTIONS.withinMs, OPTIONS));
   // The simulator has Debian's version of corosync.
   return findings.filter(({ id }) => id !== "old-corosync");
+}
+
+export function mark(command: "away" | "back", node: string) {
+  return (cluster: Cluster, ui: Ui) =>
+    setPlannedAbsence(cluster, { ...YES, nodes: [node], undo: command === "back" }, ui);
 }
 
 export function fix(sim: Simulator, on = "pve1") {

@@ -19,7 +19,7 @@ import { siteOf } from "../../../sim/world.ts";
 import { failover } from "../../guests/failover/on-simulator.ts";
 import { migration } from "../../guests/migrate/simulated.ts";
 import { prepareHosts, runUp, skipForecast } from "../../membership/up/simulated.ts";
-import { alerts, doctor, fix, idsOf, only, PAIR, settle, story, timer, YES } from "./homes.ts";
+import { alerts, doctor, fix, idsOf, mark, only, PAIR, settle, story, timer, YES } from "./homes.ts";
 
 const NEW_ROUTER = { id: 1, prefix: "192.168.178", gatewayMac: "3c:a6:2f:00:00:01" };
 const FAILOVER = { acceptRisks: ["alone"] } as const;
@@ -169,9 +169,11 @@ for (const prefix of ["192.168.2", "192.168.1"]) {
       const samples = [{ from: "pve1", to: "pve2", mbit: 900, isReliable: true }];
       sim.node("pve1").write(BANDWIDTH_FILE, formatState(BANDWIDTH_STATE, { ...NO_UPLINKS, samples }));
       expect(sim.node("pve1").read(LAN_FALLBACK_FILE)).toContain("pve2");
+      await sim.run("pve1", mark("away", "pve2"));
       await sim.crash("pve2");
       connectTo(sim.node("pve2"), siteOf(2, prefix));
       await sim.boot("pve2");
+      await sim.run("pve1", mark("back", "pve2"));
       await timer(sim, 2);
       expect(lansOf(sim)).toEqual(["pve1 192.168.1.0/24", `pve2 ${prefix}.0/24`]);
       expect(parseUplinks(sim.node("pve1").read(BANDWIDTH_FILE)).samples).toEqual([]);

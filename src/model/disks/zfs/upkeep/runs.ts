@@ -19,8 +19,10 @@ import { type Dataset, type Datasets, readSelected } from "../../../../storage/z
 import { jobPrefix, jobSnapshot, pointName } from "../../../../storage/zfs/names.ts";
 import type { Cluster } from "../../../cluster.ts";
 import type { KeptPoint } from "../../../records/unusual-changes.ts";
+import { findMove, isMoveAnnounced, readEntry } from "../../../sites/moved.ts";
 import { isLarge } from "../../../space/churn.ts";
 import { type Purpose, shortageOf } from "../../../space/decide.ts";
+import { onlineNode } from "../../../splits/online.ts";
 import type { SpaceNeed } from "../../../storages/space.ts";
 import { readNodes } from "../../driver.ts";
 import { replicatedVolumes } from "../../names.ts";
@@ -38,14 +40,15 @@ export interface Run {
   readonly volumes: readonly Dataset[];
   readonly needs: readonly SpaceNeed[];
   /**
-   * - "unseen": its target is away, and has to be measured before it gets this much.
+   * - "unseen": its target is away, and has to be located, or measured before it gets this much.
+   * - "moved": its target has returned at another location (src/model/sites/moved.ts).
    * - "queued": it fits once the runs before it have freed what they replace.
    * - "room": it does not fit.
    * - "unusual": it fits only if the point from before an unusual change goes.
    * - "last copy": it would delete that point, which only the replica still has.
    * - "no base": its snapshot has given way (bases.ts), and the replica has yet to be set aside.
    */
-  readonly waitsFor?: "unseen" | "queued" | "room" | "unusual" | "last copy" | "no base";
+  readonly waitsFor?: "unseen" | "moved" | "queued" | "room" | "unusual" | "last copy" | "no base";
   readonly pool?: PoolSpace;
 }
 
@@ -111,6 +114,14 @@ function lacksKept({ kept, volumes }: Run): boolean {
 async function judgeTarget(cluster: Cluster, target: string, runs: readonly Run[], claim: Claimant) {
   const [names, bytes] = [needsOf(runs).map(({ dataset }) => dataset), bytesOf(needsOf(runs))];
   const isWaiting = runs.some((run) => isPostponed(run.state) || lacksKept(run));
+  const location = await readEntry(cluster.here, target);
+  const isWatched = location !== undefined && !(await isMoveAnnounced(cluster.here, location));
+  if (isWatched && (isWaiting || bytes > 0 || location.seen || !(await cluster.isOnline(target)))) {
+    const node = await onlineNode(cluster, target);
+    // Nobody knows where it returns, and Proxmox would send to it before the timer has looked.
+    if (!node) return (await judgeUnseen(cluster, runs)).map((run): Run => ({ waitsFor: "unseen", ...run }));
+    if (await findMove(cluster.here, node)) return runs.map((run): Run => ({ ...run, waitsFor: "moved" }));
+  }
   if (!isWaiting && bytes < NEGLIGIBLE_BYTES) return runs;
   const { found } = await readNodes(cluster, await cluster.config(), [target], async (host) => {
     const read = () => readPoolsOf(host, names.map(dirname));

@@ -4,6 +4,7 @@
  */
 
 import { dirname } from "node:path/posix";
+import { obstacleOf } from "../../../../errors.ts";
 import { readSetups } from "../../../../pve/guests/guest.ts";
 import { jobsOf } from "../../../../pve/replication/jobs.ts";
 import { REPLICATION_S } from "../../../../pve/replication/replication.ts";
@@ -12,6 +13,7 @@ import { writtenSince } from "../../../../storage/zfs/compare.ts";
 import { readSelected } from "../../../../storage/zfs/datasets.ts";
 import { isOfJob } from "../../../../storage/zfs/names.ts";
 import type { Cluster } from "../../../cluster.ts";
+import { assertNotMoved, readEntries } from "../../../sites/moved.ts";
 import { shortageOf } from "../../../space/decide.ts";
 import { ownVolumes, replicatedVolumes } from "../../names.ts";
 import type { HeldPoint } from "../holdings.ts";
@@ -54,6 +56,7 @@ export async function planUpkeep(
       isUnusual ||
       (await planBases(cluster, guests)).length > 0 ||
       runs.some(needsChange) ||
+      (await unreportedMoves(cluster, runs)).length > 0 ||
       disputesOf(runs).length > 0,
     runs,
   };
@@ -85,6 +88,15 @@ export async function keepUp(
     if (!(await setWaiting(cluster, job, waitsFor !== undefined))) continue;
     console.log(`Replication job ${job.id} ${waitsFor ? `is postponed (${waitsFor})` : "continues"}.`);
   }
+  for (const target of await unreportedMoves(cluster, runs))
+    await obstacleOf(async () => assertNotMoved(cluster.here, await cluster.node(target)));
+}
+
+/** The targets that this node has found at another location, and for which there is no alert yet. */
+async function unreportedMoves({ here }: Cluster, runs: readonly Run[]): Promise<string[]> {
+  const moved = runs.flatMap(({ job, waitsFor }) => (waitsFor === "moved" ? job.target : []));
+  const entries = moved.length > 0 ? await readEntries(here) : [];
+  return entries.flatMap(({ node, seen }) => (moved.includes(node) && !seen ? node : []));
 }
 
 function needsChange({ state, waitsFor }: Run): boolean {
