@@ -86,7 +86,7 @@ export const OPTION_GROUPS: Readonly<Record<string, Groups>> = {
   },
   "bandwidth measure": { [MAIN]: "--up --down" },
   leave: { [MAIN]: "--accept-risk" },
-  remove: { [MAIN]: "--accept-risk --credentials" },
+  remove: { [MAIN]: "--stolen --accept-risk --credentials" },
   undo: { [MAIN]: "--tailscale --rename" },
   "testbed create": {
     [MAIN]: "--template --image --nodes",

@@ -41,3 +41,12 @@ export interface Parting {
   /** The nodes that remain in the cluster. */
   readonly remaining?: readonly string[];
 }
+
+/** The keys and certificates that a node shares with its cluster. `pvecm updatecerts` creates new ones. */
+export function keysOf(node: string): string[] {
+  return [
+    ...["priv/authkey.key", "authkey.pub", "authkey.pub.old", "pve-www.key"],
+    ...["priv/pve-root-ca.key", "priv/pve-root-ca.srl", "pve-root-ca.pem"],
+    ...[`nodes/${node}/pve-ssl.key`, `nodes/${node}/pve-ssl.pem`],
+  ];
+}

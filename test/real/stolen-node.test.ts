@@ -20,13 +20,16 @@ describeLab("the manual's steps for a stolen node", () => {
   let blocks: string[];
   let ticket: string;
 
-  /** Runs the block that contains these words. tailmox gets `--yes`, and the QDevice host its name in this lab. */
+  /** Runs the block that contains these words. tailmox gets `--yes`, and the hosts their names in this lab. */
   function follow(host: string, words: string): Promise<string> {
     const block = blocks.find((one) => one.includes(words));
     if (block === undefined) throw new Error(`the page has no block with "${words}"`);
     return lab.sh(
       host,
-      `set -e\n${block.replace(/tailmox .*/, "$& --yes").replace("100.64.0.3", "witness")}`,
+      `set -e\n${block
+        .replace(/tailmox .*/, "$& --yes")
+        .replace("100.64.0.3", "witness")
+        .replace("remove pve2", "remove pve3")}`,
     );
   }
 
@@ -36,6 +39,9 @@ describeLab("the manual's steps for a stolen node", () => {
       host,
       `curl -sk --retry 20 --retry-connrefused -o /dev/null -w '%{http_code}' -b 'PVEAuthCookie=${ticket}' https://localhost:8006/api2/json/version`,
     );
+  const files =
+    "priv/authkey.key pve-www.key priv/pve-root-ca.key nodes/pve1/pve-ssl.key nodes/pve2/pve-ssl.key";
+  const digests = async () => (await lab.sh("pve2", `cd /etc/pve && sha256sum ${files}`)).trim().split("\n");
   const ring = () => lab.sh("pve1", "corosync-quorumtool -s | grep 'Ring ID'");
 
   beforeAll(async () => {
@@ -56,25 +62,25 @@ describeLab("the manual's steps for a stolen node", () => {
   });
   afterAll(() => lab.close());
 
-  test("remove revokes its SSH key, but its login key still works", async () => {
+  test("remove --stolen revokes its SSH key, and replaces the other keys without a membership change", async () => {
     const key = (await lab.sh("pve3", "cut -d' ' -f2 /root/.ssh/id_rsa.pub")).trim();
+    await lab.sh("pve2", "cp /etc/corosync/authkey /root/old-key");
     await crashHost(lab.plan, lab.host("pve3"));
     const device = (await headscaleNodes(lab.plan)).find(({ label }) => label === "pve3");
     await deleteHeadscaleNode(lab.plan, device?.id ?? "none");
     await waitForVotes(lab.plan, REMAINING.map(lab.host), { quorate: true, votes: 2 });
-    await follow("pve1", "tailmox remove");
+    expect(await statusOn("pve2")).toBe("200");
+    const [ringBefore, before] = [await ring(), await digests()];
+
+    expect(await follow("pve1", "--stolen")).toContain("Only you can do the following");
+
     await untilWritable(lab, REMAINING, 3);
     expect(await lab.sh("pve2", "cat /root/.ssh/authorized_keys")).not.toContain(key);
-    expect(await statusOn("pve2")).toBe("200");
+    expect((await digests()).filter((line) => before.includes(line))).toEqual([]);
+    expect(await ring()).toBe(ringBefore);
   });
 
-  test("corosync changes to a new key without a membership change, and refuses the old one", async () => {
-    await lab.sh("pve2", "cp /etc/corosync/authkey /root/old-key");
-    const before = await ring();
-    await follow("pve1", "corosync-keygen");
-    await untilWritable(lab, REMAINING, 3);
-    expect(await ring()).toBe(before);
-
+  test("corosync refuses the old key", async () => {
     const restartWith = (file: string) =>
       lab.sh("pve2", `cp ${file} /etc/corosync/authkey; systemctl restart corosync corosync-qdevice`);
     await lab.sh("pve2", "cp /etc/corosync/authkey /root/new-key");
@@ -88,14 +94,6 @@ describeLab("the manual's steps for a stolen node", () => {
   });
 
   test("its tickets are refused, and the nodes trust each other's new certificates", async () => {
-    const files =
-      "priv/authkey.key pve-www.key priv/pve-root-ca.key nodes/pve1/pve-ssl.key nodes/pve2/pve-ssl.key";
-    const digests = async () =>
-      (await lab.sh("pve2", `cd /etc/pve && sha256sum ${files}`)).trim().split("\n");
-    const before = await digests();
-    await follow("pve1", "pve-root-ca.key");
-    for (const host of REMAINING) await follow(host, "pvecm updatecerts");
-    expect((await digests()).filter((line) => before.includes(line))).toEqual([]);
     for (const host of REMAINING) expect(await statusOn(host)).toBe("401");
 
     const sign = "PVE::Cluster::cfs_update(); print PVE::AccessControl::assemble_ticket(q(root@pam))";

@@ -20,6 +20,7 @@ import { isInPve } from "./database.ts";
 import { FAULT_TEXT, faults, resultOf } from "./faults.ts";
 import { passesFirewall } from "./firewall.ts";
 import { meters } from "./meter.ts";
+import { AUTHKEY } from "./node.ts";
 import { processFile } from "./processes.ts";
 import { ARCHIVE_ENDS } from "./programs/archive-copies.ts";
 import { replaceProgram } from "./programs/systemd.ts";
@@ -318,7 +319,9 @@ export function transportOf(
         (node) => processFile(node, caller.process, path) ?? measurementsFile(node, path) ?? node.read(path),
       ),
     list: (path) => onFiles(path, (node) => node.list(path)),
-    write: (path, content) => changeFile("write", path, Buffer.from(content).toString()),
+    // corosync's key is the only file that is not text.
+    write: (path, content) =>
+      changeFile("write", path, Buffer.from(content).toString(path === AUTHKEY ? "latin1" : "utf8")),
     remove: (path) => changeFile("remove", path, undefined),
     connections: {
       ssh: (login) =>

@@ -22,6 +22,7 @@ import { isConfiguredFor } from "../../pve/guests/storage.ts";
 import { storagesNamedIn } from "../../pve/guests/storage-names.ts";
 import { oldJobs } from "../import/jobs.ts";
 import { keyIn } from "../root-keys.ts";
+import { keysOf } from "../shared-steps.ts";
 
 /** A file in the database of /etc/pve. The path is relative, and only READ_FILES have a text. */
 interface PveFile {
@@ -101,15 +102,6 @@ export function ownPart(
 }
 
 const GUEST = /\/(?:qemu-server|lxc)\/(\d+)\.conf$/;
-
-/** The keys and certificates that a node shares with its cluster. `pvecm updatecerts` creates new ones. */
-export function keysOf(node: string): string[] {
-  return [
-    ...["priv/authkey.key", "authkey.pub", "authkey.pub.old", "pve-www.key"],
-    ...["priv/pve-root-ca.key", "priv/pve-root-ca.srl", "pve-root-ca.pem"],
-    ...[`nodes/${node}/pve-ssl.key`, `nodes/${node}/pve-ssl.pem`],
-  ];
-}
 
 /** Proxmox's files that only a cluster needs. */
 const CLUSTER_ONLY = [

@@ -14,9 +14,9 @@ import { syncDisk, untilProxmoxAnswers } from "../../pve/publish-address.ts";
 import { renewCertificate } from "../../pve/pvecm.ts";
 import { tryReadCluster } from "../own-cluster.ts";
 import { endUnits, isOff, putBack } from "../rollback/restore.ts";
+import { keysOf } from "../shared-steps.ts";
 import { COROSYNC_FILES, ringState, untilStandalone } from "../steps/dissolve-cluster.ts";
 import { makeOwnDatabase, OWN_DATABASE } from "./own-database.ts";
-import { keysOf } from "./own-part.ts";
 
 /**
  * Makes this host standalone with its own part of /etc/pve, while its guests keep running. It can be repeated after

@@ -1,4 +1,4 @@
-import { counted, utcTime } from "../../format.ts";
+import { counted, formatGuests, utcTime } from "../../format.ts";
 import type { Plan, Step } from "../../host/step.ts";
 import type { Cluster } from "../../model/cluster.ts";
 import type { StrandedGuest } from "../../model/placement/stranded.ts";
@@ -25,15 +25,18 @@ import {
   type RemainingNode,
   syncNodes,
 } from "./forget-node.ts";
+import { newCorosyncKey, newWebKeys } from "./new-keys.ts";
 import { JOB_FILES } from "./references.ts";
 import { hasReturned } from "./refusals.ts";
 import { reviewProtection } from "./remember-jobs.ts";
+import { cutOff } from "./stolen.ts";
 
 /** Everything that is read before the first change. */
 export interface RemovalFacts {
   readonly status: ClusterStatus;
   /** The node's name as the cluster spells it. */
   readonly node: string;
+  readonly isStolen: boolean;
   /** Its entry in the node list, or undefined if only leftovers of it remain. */
   readonly listed: ClusterNode | undefined;
   /** All other nodes, including those that are offline. */
@@ -73,15 +76,16 @@ export function planRemoval(
   plane: ControlPlane | undefined,
 ): Plan {
   const { status, node, listed, staying, reached, guests, parting } = facts;
-  const { ha, jobs, takenByHa, going, keys, knownBy, device } = facts;
+  const { ha, jobs, takenByHa, going, keys, knownBy, device, isStolen } = facts;
   const moving = guests.filter(({ home }) => home !== undefined);
   const lost = guests.filter(({ home }) => home === undefined);
   const outOfHa = ha.filter((entry) => entry.startsWith("HA resource"));
   return {
-    command: `remove ${node}`,
+    command: `remove ${node}${isStolen ? " --stolen" : ""}`,
     title: `Plan to remove ${node} from "${status.name}"`,
     steps: [
       backupStep(backup),
+      ...cutOffSteps(cluster, facts, plane),
       ...(listed ? [leaveNodeList(cluster, listed, facts)] : []),
       // This follows the removal, because Proxmox needs all listed nodes to be online for it.
       ...settleQdevice(cluster, facts.qdevice, async () => reached.map(({ host }) => host)),
@@ -96,7 +100,10 @@ export function planRemoval(
       ...facts.network.steps,
       ...(jobs.length > 0 ? [forgetEntries("jobs and storages", JOB_FILES, parting, jobs)] : []),
       forgetKey(going),
-      ...(device && plane ? [forgetDevice(plane, device)] : []),
+      ...(device && plane && !listed?.online ? [forgetDevice(plane, device)] : []),
+      // This follows the change of the node list, because a reload ends a forced quorum.
+      ...(isStolen && !listed?.online ? [newCorosyncKey(cluster, reached)] : []),
+      ...(isStolen ? [newWebKeys(reached)] : []),
       ...(knownBy.length > 0 ? [forgetName(node, staying, knownBy)] : []),
       ...(facts.replicas.length > 0 ? [reviewProtection(reached)] : []),
       // The directory goes last, because it tells a second run that work is left.
@@ -114,7 +121,7 @@ export function planRemoval(
             `HA has not finished recovering the guests of ${node}: it will first move and start ${takenByHa.join(", ")}.`,
           ]
         : []),
-      ...(guests.length > 0
+      ...(guests.length > 0 && !isStolen
         ? [
             `${node} must be powered off, not just unreachable. Otherwise its guests would run twice once you start them.`,
           ]
@@ -146,8 +153,39 @@ export function planRemoval(
       ...(facts.qdevice?.notes ?? []),
       ...facts.network.warnings,
       ...keyWarnings(keys, going),
+      isStolen
+        ? "Guests keep running. All sessions in the web interface end, and the nodes' own certificates get new fingerprints."
+        : `The disks of ${node} have keys that log in as root on every node. If somebody else may get them, run tailmox remove ${node} --stolen instead, or afterwards.`,
     ],
   };
+}
+
+/** A removal would start none of the guests, and `failover` refuses a node that is online. */
+export function planCutOff(
+  cluster: Cluster,
+  facts: RemovalFacts,
+  backup: string,
+  plane: ControlPlane | undefined,
+): Plan {
+  const { node, status, guests } = facts;
+  return {
+    command: `remove ${node} --stolen`,
+    title: `Plan to cut ${node} off from "${status.name}"`,
+    steps: [backupStep(backup), ...cutOffSteps(cluster, facts, plane)],
+    losses: [
+      `${node} cannot rejoin afterwards. It is not removed yet, so that you can fail over ${formatGuests(guests.map(({ id }) => id))} first.`,
+    ],
+  };
+}
+
+/** The SSH key goes first, while there is quorum, and before it could fetch the new key. */
+function cutOffSteps(cluster: Cluster, facts: RemovalFacts, plane: ControlPlane | undefined): Step[] {
+  const { status, listed: stolen, reached, going, device } = facts;
+  if (!stolen?.online) return [];
+  return [
+    forgetKey(going),
+    cutOff(cluster, { status, stolen, reached }, plane && device && forgetDevice(plane, device)),
+  ];
 }
 
 function lossOfReplica(guest: StrandedGuest): string {

@@ -11,7 +11,12 @@ export type RemoveRisk = "alive" | "alone" | "away";
 /** Throws every reason why the node must not be removed, including the risks that have not been accepted. */
 export async function assertRemovable(
   here: Reader,
-  { status, listed, own }: { status: ClusterStatus; listed: ClusterNode | undefined; own: ClusterNode },
+  {
+    status,
+    listed,
+    own,
+    isStolen,
+  }: { status: ClusterStatus; listed: ClusterNode | undefined; own: ClusterNode; isStolen: boolean },
   acceptRisks: readonly RemoveRisk[],
 ): Promise<void> {
   const away = status.members.filter(
@@ -20,11 +25,12 @@ export async function assertRemovable(
   const sign = listed && !listed.online ? await signOfLife(here, listed.link0) : undefined;
   const isAlone =
     listed && status.members.length === 2 && !status.qdevice && status.presentVotes === own.votes;
-  const isOpen = (risk: RemoveRisk) => !acceptRisks.includes(risk);
+  // Nobody can power a stolen node off, but the new keys keep it from ever meeting the others.
+  const isOpen = (risk: RemoveRisk) => !acceptRisks.includes(risk) && !(isStolen && risk !== "away");
   throwAll([
     status.quorate || isAlone ? undefined : noQuorum(status, listed),
     !status.quorate && isAlone && isOpen("alone") ? alone(own.name, listed.name, status) : undefined,
-    listed?.online ? alive(listed.name, "it is online in the cluster", false) : undefined,
+    listed?.online && !isStolen ? alive(listed.name, "it is online in the cluster", false) : undefined,
     listed && sign !== undefined && isOpen("alive") ? alive(listed.name, sign, true) : undefined,
     // Without quorum, the first error has already asked for these nodes.
     listed && status.quorate && away.length > 0 && isOpen("away") ? othersOffline(away) : undefined,
@@ -96,7 +102,7 @@ function alive(node: string, sign: string, canBeAccepted: boolean): UserError {
   const anyway = canBeAccepted ? ". If it can no longer leave by itself, add --accept-risk alive" : "";
   return new UserError("E_NODE_ALIVE", `${node} is still running: ${sign}`, {
     likely: "a removed node keeps running its guests, so they could run twice",
-    fix: `run tailmox leave on ${node}, or power it off${anyway}`,
+    fix: `run tailmox leave on ${node}, or power it off${anyway}. If it was stolen, add --stolen`,
   });
 }
 

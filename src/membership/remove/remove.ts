@@ -10,6 +10,7 @@ import { type StrandedGuest, strandedGuests } from "../../model/placement/strand
 import { formatAway } from "../../model/planned-absence.ts";
 import { failoversWith } from "../../model/records/failover-file.ts";
 import { isOpen } from "../../model/records/failovers.ts";
+import { QDEVICE_STATE } from "../../model/records/qdevice.ts";
 import { SETTINGS_STATE } from "../../model/records/settings.ts";
 import { START_WITHOUT_QUORUM } from "../../model/settings/keys.ts";
 import { parseSettings } from "../../model/settings/settings.ts";
@@ -37,14 +38,17 @@ import { copiesLostWith } from "./backup-copies.ts";
 import { letHaFinish, takenWithoutDisks, waitingForHa } from "./forget-ha.ts";
 import { namedEntries, readRootKeys, whoKnows } from "./forget-node.ts";
 import { forgetRights } from "./forget-rights.ts";
-import { planRemoval, type RemovalFacts } from "./plan.ts";
+import { planCutOff, planRemoval, type RemovalFacts } from "./plan.ts";
 import { HA_FILES, JOB_FILES } from "./references.ts";
 import { assertRemovable, hasReturned, noSuchNode, ownNode, type RemoveRisk } from "./refusals.ts";
 import { rememberJobs } from "./remember-jobs.ts";
+import { gatherRemaining, listOwnerSteps, listRemoved, type OwnerStep } from "./stolen.ts";
 import { promotionSteps } from "./thin-guests.ts";
 
 export interface RemoveOptions extends Consent {
   readonly node: string;
+  /** Also replaces the keys that the node had. It may then be running, and even online. */
+  readonly stolen?: boolean;
   readonly acceptRisks: readonly RemoveRisk[];
   /** It is undefined without a credential for the control server's API. */
   readonly plane: ControlPlane | undefined;
@@ -52,7 +56,8 @@ export interface RemoveOptions extends Consent {
 
 /** The `result` of `tailmox remove --json`. */
 export interface RemoveResult {
-  readonly outcome: "removed" | "dry run";
+  /** "cut off" is for a stolen node that was online with guests, which the owner should fail over before its removal. */
+  readonly outcome: "removed" | "cut off" | "dry run";
   readonly node: string;
   readonly cluster: string;
   readonly votes: { readonly before: Votes; readonly after: Votes };
@@ -61,6 +66,8 @@ export interface RemoveResult {
   readonly copies: string;
   /** The name of its tailnet device. It is null without a credential, or if there is no such device. */
   readonly device: string | null;
+  /** What is left to do after a theft. */
+  readonly ownerSteps: readonly OwnerStep[];
 }
 
 /**
@@ -73,19 +80,23 @@ export async function removeFromCluster(
   ui: Ui,
 ): Promise<RemoveResult> {
   const { here } = cluster;
+  if (options.stolen) await gatherRemaining(cluster, await findNode(cluster, options), options, ui);
   const phase = ui.progress.phase("Cluster", `checking ${options.node} and the remaining nodes`);
   const facts = await readFacts(cluster, options, phase.update);
   const { status, node, listed, guests, staying, votersAfter: voters } = facts;
   const votes = { before: votesNow(status), after: votesOfVoters(voters) };
-  phase.ok(`"${status.name}", ${formatVotes(votes.before)}; ${node} is offline`);
+  phase.ok(
+    `"${status.name}", ${formatVotes(votes.before)}; ${node} is ${listed?.online ? "online" : "offline"}`,
+  );
   const backup = backupPath(`remove-${node}`);
-  const plan = planRemoval(cluster, facts, backup, options.plane);
+  const isOnlyCutOff = listed?.online === true && guests.length > 0;
+  const plan = (isOnlyCutOff ? planCutOff : planRemoval)(cluster, facts, backup, options.plane);
   const startMode = parseSettings(await here.text(SETTINGS_STATE.path)).peek(START_WITHOUT_QUORUM) ?? "off";
   const failovers = await failoversWith(here, node);
   const isPrimary = primaryOf(status.members, status.qdevice)?.name === node;
   const losses = [
     ...plan.losses,
-    ...(listed && (isPrimary || startMode !== "off")
+    ...(listed && !facts.isStolen && (isPrimary || startMode !== "off")
       ? [
           `!! If ${node} ever boots again, it starts its guests ${isPrimary ? "with its own two votes" : "without quorum"}, and tailmox can only alert you. Keep it off the network until it is reinstalled.`,
         ]
@@ -107,29 +118,40 @@ export async function removeFromCluster(
     guests,
     copies: backup,
     device: facts.device?.name ?? null,
+    ownerSteps: facts.isStolen ? await readOwnerSteps(cluster, facts) : [],
   };
-  if (!(await agreed({ ...plan, losses }, options, ui))) return { outcome: "dry run", ...result };
+  if (!(await agreed(isOnlyCutOff ? plan : { ...plan, losses }, options, ui)))
+    return { outcome: "dry run", ...result };
   const reached = facts.reached.map(({ host }) => host);
   const lock = { purpose: `is removing ${node}`, nodes: status.members, without: node, reached };
   await withShownLock(cluster, ui.progress, lock, async () => {
     await assertSameNodes(here, status.members);
     // The node may have been powered on while the plan waited for consent.
-    if ((await cluster.status()).members.some(({ name, online }) => name === node && online))
-      throw hasReturned(node);
+    const isOnline = (await cluster.status()).members.some(({ name, online }) => name === node && online);
+    if (isOnline && !listed?.online) throw hasReturned(node);
+    if (isOnlyCutOff) return applySteps(here, plan.steps, ui.progress);
     await applySteps(here, plan.steps.slice(0, -1), ui.progress, plan.steps);
     // A run that was killed may have left HA disarmed. After the last step, another run would find nothing to do.
     await cluster.ha.armAgain(() => undefined);
     await applySteps(here, plan.steps.slice(-1), ui.progress, plan.steps);
   });
+  if (isOnlyCutOff) return { outcome: "cut off", ...result };
   await verify(cluster, node);
   return { outcome: "removed", ...result };
 }
 
-async function readFacts(
-  cluster: Cluster,
-  { node: wanted, acceptRisks, plane, dryRun }: RemoveOptions,
-  onProgress: (message: string) => void,
-): Promise<RemovalFacts> {
+async function readOwnerSteps(cluster: Cluster, { going, keys, listed, device, qdevice }: RemovalFacts) {
+  const deletesDevice = device !== undefined;
+  return listOwnerSteps(cluster.here, {
+    going,
+    keys,
+    address: listed?.link0,
+    deletesDevice,
+    qdevice: qdevice?.address ?? (await cluster.state(QDEVICE_STATE).read())?.address,
+  });
+}
+
+async function findNode(cluster: Cluster, { node: wanted, stolen }: RemoveOptions) {
   const { here } = cluster;
   const local = await readLocalNode(here);
   const status = await cluster.status();
@@ -139,16 +161,28 @@ async function readFacts(
   const known = [
     ...status.members.map(({ name, link0 }) => ({ name, address: link0 })),
     ...(await here.list("/etc/pve/nodes")).map((name) => ({ name })),
+    ...(stolen ? await listRemoved(here) : []).map((name) => ({ name })),
   ];
   const meant = await resolveNode(here, wanted, known);
   const node = known.find(({ name }) => sameName(name, meant))?.name;
   if (node === undefined) throw noSuchNode(wanted, status);
   if (node === own.name) throw ownNode(own.name, status);
+  return { status, own, node };
+}
+
+async function readFacts(
+  cluster: Cluster,
+  options: RemoveOptions,
+  onProgress: (message: string) => void,
+): Promise<RemovalFacts> {
+  const { here } = cluster;
+  const { acceptRisks, plane, dryRun, stolen: isStolen = false } = options;
+  const { status, own, node } = await findNode(cluster, options);
   const listed = status.members.find(({ name }) => name === node);
   const staying = status.members.filter((one) => one !== listed);
-  await assertRemovable(here, { status, listed, own }, acceptRisks);
+  await assertRemovable(here, { status, listed, own, isStolen }, acceptRisks);
   // HA does nothing without quorum, so there is nothing to wait for until this node has lowered the expected votes.
-  if (status.quorate && !dryRun) await letHaFinish(here, node, onProgress);
+  if (status.quorate && !dryRun && !listed?.online) await letHaFinish(here, node, onProgress);
   const takenByHa = status.quorate && dryRun ? await waitingForHa(here, node) : [];
   // This node comes first, so that it gets the guests for which no other node is better.
   const online = [own, ...staying.filter((one) => one !== own && one.online)];
@@ -179,6 +213,7 @@ async function readFacts(
   const nodes = {
     status,
     node,
+    isStolen,
     listed,
     staying,
     reached,

@@ -1,5 +1,6 @@
 import { bytesOf } from "../../../src/host/bytes.ts";
 import { MASTER_CONF } from "../database.ts";
+import { AUTHKEY } from "../node.ts";
 import { type Call, Exit, type Program, type SimNode } from "../world.ts";
 
 /* What `tailmox remove`, `tailmox leave` and `tailmox qdevice remove` run (docs/dev/facts/proxmox.md#removing-a-node). */
@@ -47,7 +48,17 @@ export const programs: Record<string, Program> = {
     return verb === "delnode" ? deleteNode(node, name) : undefined;
   },
   pvesh: ({ args: [verb, path] }) => (verb === "get" && path === "/version" ? "{}" : undefined),
+  base64({ node, args: [, path] }) {
+    const key = path === AUTHKEY ? node.read(path) : undefined;
+    return key === undefined ? undefined : btoa(key);
+  },
   pidwait: () => "",
+  /** A reload makes the nodes use the keys in their files. */
+  "corosync-cfgtool"({ world, args: [option] }) {
+    if (option !== "-R") return undefined;
+    world.networkChanged();
+    return "";
+  },
   "read-pve.pl"({ node, args: [root = "", ...wanted] }) {
     const isWanted = (path: string) =>
       wanted.some((one) => (one.endsWith("/") ? path.startsWith(one) : path === one));
