@@ -199,7 +199,7 @@ export async function needsReboot(host: Reader, kernels: Kernels): Promise<boole
 }
 
 /** The owner has pinned the running kernel, so a reboot would not bring another one. */
-export function staysOnKernel({ ownChoice, running }: Kernels): boolean {
+function staysOnKernel({ ownChoice, running }: Kernels): boolean {
   return ownChoice?.kernel === running;
 }
 

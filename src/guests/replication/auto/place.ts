@@ -3,6 +3,7 @@
 import { UserError } from "../../../errors.ts";
 import type { Cluster } from "../../../model/cluster.ts";
 import { driver } from "../../../model/disks/disks.ts";
+import { propertiesOf } from "../../../model/disks/properties.ts";
 import type { ReplicaFacts, ReplicaReader } from "../../../model/disks/replicas.ts";
 import { replicatedGuest } from "../../../model/disks/replicated-guest.ts";
 import { readClusterFacts } from "../../../model/guests/cluster-facts.ts";
@@ -215,7 +216,11 @@ class Placer implements Placement {
     // A guest whose job ended with its node has been replicated before, with the owner's knowledge.
     const isNew = !one.record.lost.some(isRestorable);
     if (isNew && guest.plan.mayHang) throw mayHang(name);
-    if (isNew && guest.plan.kind === "zfs" && (await ignoresFreezeOption(source, one.guest)))
+    if (
+      isNew &&
+      propertiesOf(guest.plan.kind).hasProxmoxJobs &&
+      (await ignoresFreezeOption(source, one.guest))
+    )
       throw wouldBeFrozen(name);
     if (!(await cached(this.online, name, () => this.cluster.isOnline(name)))) throw offline(name);
     const job = findJob(config, { guest: guest.id, target: name });
