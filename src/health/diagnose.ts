@@ -157,6 +157,7 @@ const FOLLOWS: Readonly<Record<string, readonly string[]>> = {
   "settings-failing": ["state-file", "no-quorum", "pve-hangs"],
   "login-unchecked": ["state-unchecked"],
   "hold-waiting": ["no-quorum"],
+  "guest-stranded": ["no-quorum", "guest-diskless", "guest-stray"],
   restless: ["lossy", "blocked-port"],
   repeated: ["big-packets", "lossy", "restless"],
 };

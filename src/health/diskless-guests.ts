@@ -1,6 +1,6 @@
 import { dirname } from "node:path/posix";
 import { thinFactsOf } from "../model/disks/probed.ts";
-import { returnAdvice } from "../model/disks/unreplicated.ts";
+import { moveAdvice } from "../model/disks/unreplicated.ts";
 import type { GuestConfigs } from "../model/guests/guest-configs.ts";
 import { jobsOfGuest } from "../model/placement/checks/unreplicated.ts";
 import type { NodeFacts } from "../model/placement/node-facts.ts";
@@ -108,9 +108,4 @@ function withoutDisks(guest: GuestSetup, holder: string): Explanation {
     why: "The configuration was probably moved by HA or by hand, or /etc/pve was restored to an earlier state.",
     fix: moveAdvice(guest, holder),
   };
-}
-
-function moveAdvice(guest: GuestSetup, node: string): string {
-  const start = guest.ha === undefined ? `; then on ${node}: ${guest.tool} start ${guest.id}` : "";
-  return `its disks are on ${node}; ${returnAdvice(guest, node)}${start}`;
 }

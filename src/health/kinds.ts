@@ -43,6 +43,7 @@ const UNPROTECTING = [
   ...STALE_REPLICA,
   ...STALE_BACKUP,
   ...["guest-cannot-start", "guest-incomplete", "guests-not-protected"],
+  ...["guest-locked", "guest-diskless", "guest-stranded"],
   ...["member-away", "no-quorum", "disks-lost", "pool-failed", "pool-full", "thin-pool-full"],
   ...["test-failover-failed", "test-failover-skipped", "test-failover-overdue"],
   ...["unprotected", "hold-failed", "hold-stalled", "takeover-stalled", "backup-job-lost"],
@@ -60,7 +61,8 @@ export function leavesUnprotected(id: string): boolean {
 }
 
 const ECHOES: Readonly<Record<string, readonly string[]>> = {
-  "restore-point-failed": ["replication"],
+  "replication-late": ["guest-locked", "guest-diskless", "guest-stranded"],
+  "restore-point-failed": ["replication", "guest-locked"],
   "restore-point-space": ["pool-low", "pool-full", "thin-pool-low", "thin-pool-full", "thin-pool-threshold"],
 };
 

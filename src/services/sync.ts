@@ -90,7 +90,11 @@ async function runJob(cluster: Cluster, id: string, isRequested: boolean): Promi
       if (queued) return await updateThinState(here, job, () => ({ queued, waitingSinceMs: undefined }));
       const { waitingSinceMs = clock.now() } = (await readThinStates(here, job.guest))[job.target] ?? {};
       if (isRequested || clock.now() - waitingSinceMs > PATIENCE_MS)
-        throw cannotRun(job, reason, "wait for that to end, and check the other findings of tailmox doctor");
+        throw cannotRun(
+          job,
+          reason,
+          `wait for that to end. If a task hangs, stop it in the task history of ${here.name}. Otherwise check the other findings of tailmox doctor`,
+        );
       return await updateThinState(here, job, () => ({ waitingSinceMs }));
     }
     const cleared = {

@@ -23,7 +23,7 @@ import type { ClusterConfig } from "../../pve/nodes.ts";
 import { isThin } from "../../storage/volume-names.ts";
 import type { Returning } from "./find.ts";
 
-export interface DiskPlan {
+interface DiskPlan {
   /** The settings that give the disks which go back their former slots. */
   readonly slots: Record<string, string>;
   readonly remarks: readonly string[];

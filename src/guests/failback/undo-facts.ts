@@ -9,6 +9,7 @@ import { ownVolumes } from "../../model/disks/names.ts";
 import { type AdjustmentRecord, isRecordOf, readAdjustments } from "../../model/records/adjustments.ts";
 import { readFailovers } from "../../model/records/failover-file.ts";
 import { type FailoverRecord, isDisplaced, isOfOutage, nameOf } from "../../model/records/failovers.ts";
+import { readSavedConfig } from "../../model/records/saved-configs.ts";
 import type { DataSwitch } from "../../model/records/switches.ts";
 import { savedVersion } from "../../model/versions/choose.ts";
 import { findCorrections } from "../../model/versions/outdated.ts";
@@ -18,7 +19,6 @@ import { assertSwitchFits } from "../../model/versions/switch-room.ts";
 import type { DiskVersion, Versions } from "../../model/versions/version.ts";
 import type { GuestSetup } from "../../pve/guests/guest.ts";
 import { jobsOf } from "../../pve/replication/jobs.ts";
-import { isThin } from "../../storage/volume-names.ts";
 import type { Returning } from "./find.ts";
 import { assertSameNames, keepPresent, planDisks } from "./undo-disks.ts";
 
@@ -48,10 +48,11 @@ export async function findUndo(
     if (found.unknown.has(node))
       throw refusal(`${node} does not answer: ${found.unknown.get(node)}`, `bring ${node} back online`);
   const version = savedVersion(found, nameOf(source));
-  // Only on LVM-thin does saved data have the configuration of its time.
-  const otherWay = version?.disks.some(({ volume = "" }) => isThin(volume))
-    ? `To go back to the saved disks together with their configuration: tailmox restore ${guest.id} ${version.name}`
-    : `Then this shows how to reach the old disks: tailmox failover --unreplicated ${nameOf(source)}`;
+  // Saved data on ZFS usually lacks the configuration of its time.
+  const otherWay =
+    version && (await readSavedConfig(here, source)) !== undefined
+      ? `To go back to the saved disks together with their configuration: tailmox restore ${guest.id} ${version.name}`
+      : `Then this shows how to reach the old disks: tailmox failover --unreplicated ${nameOf(source)}`;
   if (version) assertSameNames(returning, version, otherWay);
   const draft = version && (await draftSwitch(cluster, found, version, target));
   // Only the volumes that the guest's configuration still names migrate with it, and can be exchanged.

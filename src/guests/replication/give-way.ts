@@ -139,7 +139,7 @@ async function cleanUp(cluster: Cluster, sync: InitialSync): Promise<boolean> {
   if (hasLeft && !hasMigrated) {
     const sides = { cluster, config, failed: here, home: await cluster.node(home) };
     const difference = await driver.compare(sides, { guest: guest.id, pools: [...guest.pools] }, guest);
-    if (typeof difference === "string" || difference.hasData) return false;
+    if (typeof difference === "string" || "stranded" in difference || difference.hasData) return false;
   }
   await resumeJobs(cluster, [job.id]);
   return true;
@@ -156,7 +156,7 @@ async function awaitsSaving(cluster: Cluster, config: ClusterConfig, sync: Initi
   const scope = { guest: guest.id, pools: [...new Set(sync.datasets.map(dirname))] };
   const sides = { cluster, config, failed: here, home: await cluster.node(guest.home) };
   const difference = await driver.compare(sides, scope, guest);
-  if (typeof difference === "string" || !difference.hasData) return false;
+  if (typeof difference === "string" || "stranded" in difference || !difference.hasData) return false;
   if (!(await readOpenFailovers(here, guest.id)).some(({ fromNode }) => fromNode === here.name)) {
     await driver.protect(here, [scope], "once");
     await startComparison(here);

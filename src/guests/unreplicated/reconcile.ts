@@ -7,6 +7,7 @@ import type { Cluster } from "../../model/cluster.ts";
 import { driver } from "../../model/disks/disks.ts";
 import { propertiesOf } from "../../model/disks/properties.ts";
 import { syncSoon } from "../../model/disks/replicas.ts";
+import { moveAdvice } from "../../model/disks/unreplicated.ts";
 import type { Scope } from "../../model/disks/volume.ts";
 import { hasConflict } from "../../model/merge/conflicts.ts";
 import { editFailovers, readOpenFailovers } from "../../model/records/failover-file.ts";
@@ -34,7 +35,7 @@ import { protectLeftDisks } from "../left-disks.ts";
 export const NOT_MERGED = "the changes to /etc/pve from both sides of a split are being merged";
 
 /** Why the holds stay for now. The caller passes `record` to `openRecords`, together with those of other guests. */
-export type Pending = Pick<HeldGuest, "state" | "reason"> & { readonly record?: Failover };
+export type Pending = Pick<HeldGuest, "state" | "reason" | "wayBack"> & { readonly record?: Failover };
 
 /**
  * Decides what becomes of the holds on one guest's volumes on one node. `config` must be current: see
@@ -136,6 +137,8 @@ async function compare(
 
   const difference = await driver.compare({ cluster, config, failed: node, home }, scope, setup);
   if (typeof difference === "string") return waiting(difference);
+  if ("stranded" in difference)
+    return { ...waiting(difference.stranded), wayBack: setup && moveAdvice(setup, node.name) };
   const job = setup && findJob(config, { guest, target: node.name });
   const pauses = await readPauses(config);
   const abandoned = abandonedJobs(pauses, guest, node.name);

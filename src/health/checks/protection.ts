@@ -15,6 +15,7 @@ export const protectionChecks: readonly Check[] = [
   stoppedGiveWay,
   failedHolds,
   remainingHolds,
+  strandedGuests,
   missingCopies,
   discardedChanges,
   setAsideChanges,
@@ -142,7 +143,9 @@ function remainingHolds({ members }: InspectedCluster): Finding[] {
     if (protection.isComparisonBroken)
       return [{ ...stalled, what: `${COMPARE_UNIT} fails on ${name}, so its ZFS holds are not released` }];
     if (isStarting(member)) return [];
-    const open = protection.held.filter(({ state, reason }) => state !== "saving" && reason !== AWAITS_OWNER);
+    const open = protection.held.filter(
+      ({ state, reason, wayBack }) => state !== "saving" && reason !== AWAITS_OWNER && !wayBack,
+    );
     return [...Map.groupBy(open, ({ reason }) => reason)].map(([reason, held]): Finding => {
       const what = `${name} has a hold on the volumes of ${formatGuests(held.map(({ guest }) => guest))}: ${reason}`;
       const guests = held.map(({ guest }) => guest);
@@ -156,8 +159,35 @@ function remainingHolds({ members }: InspectedCluster): Finding[] {
         dependsOn: [...new Set(guests.flatMap((guest) => member.owners?.get(guest) ?? []))],
         what,
         why: "The hold protects changes that may exist only there. On the guest's own node, it gives way when Proxmox frees a disk or rolls it back.",
-        fix: "wait until the hold is released automatically; see tailmox help zfs",
+        fix: "correct any other finding about these guests, and wait until the hold is released automatically; see tailmox help zfs",
       };
     });
+  });
+}
+
+/** `doctor` also compares the disks itself (../diskless-guests.ts), but not for the monitor, and not on every node. */
+function strandedGuests({ members }: InspectedCluster): Finding[] {
+  const holds = members.flatMap(({ name, owners, protection }) =>
+    (protection?.held ?? []).flatMap(({ guest, wayBack }) => {
+      const home = owners?.get(guest);
+      return wayBack && home && home !== name ? { guest, home, wayBack } : [];
+    }),
+  );
+  return [...Map.groupBy(holds, ({ guest }) => guest).values()].flatMap(([first, another]): Finding[] => {
+    if (!first) return [];
+    const { guest, home, wayBack } = first;
+    // A node that has only a replica reports the same, and one that has not answered may have newer disks.
+    const isOnlyWay = !another && members.every(({ isRead }) => isRead);
+    return [
+      {
+        id: "guest-stranded",
+        level: "danger",
+        guest,
+        members: [home],
+        what: `guest ${guest} can neither start nor be replicated, because ${home} has none of its disks`,
+        why: "The configuration was probably moved by HA or by hand, or /etc/pve was restored to an earlier state.",
+        fix: isOnlyWay ? wayBack : 'see "If HA chose a node without a replica" in tailmox help failback',
+      },
+    ];
   });
 }

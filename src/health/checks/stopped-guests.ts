@@ -9,6 +9,8 @@ import { instanceOf } from "./instances.ts";
 const EXPLANATIONS = [
   "guest-diskless",
   "guest-left-off",
+  "guest-locked",
+  "guest-stranded",
   "guest-stray",
   "move-unfinished",
   "undo-unfinished",

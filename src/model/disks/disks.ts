@@ -130,7 +130,7 @@ const routed: Driver = {
 
   async compare(sides, scope, setup) {
     const found = hasThin(scope) ? await thin.compare(sides, scope, setup) : undefined;
-    if (typeof found === "string" || found?.hasData) return found;
+    if (typeof found === "string" || (found && ("stranded" in found || found.hasData))) return found;
     return zfs.compare(withZfsJobs(sides), scope, setup);
   },
   hasReplacedDisk: (cluster, node, guest, replicas) =>

@@ -18,7 +18,7 @@ import type { DataSwitch, DiskSwitch } from "../records/switches.ts";
 import type { SpaceNeed } from "../storages/space.ts";
 import type { FootprintItem } from "./footprint.ts";
 import type { Discarded, Removal, RemovalPlan, Replica, ReplicaReader, SyncControl } from "./replicas.ts";
-import type { Difference, SaveOptions, Sides } from "./unreplicated.ts";
+import type { Difference, SaveOptions, Sides, Stranded } from "./unreplicated.ts";
 import type { ComparableVolume, SavedScope, Scope, Volume } from "./volume.ts";
 
 /** What every kind of storage has to do in its own way. disks.ts adds the work that only one kind has. */
@@ -115,7 +115,7 @@ export interface Driver {
   renumber(home: PveNode, nodes: readonly PveNode[], old: string, renamed: string): Promise<void>;
 
   /** Returns a reason instead if the volumes must stay as they are. `setup` is undefined for a deleted guest. */
-  compare(sides: Sides, scope: Scope, setup: GuestSetup | undefined): Promise<Difference | string>;
+  compare(sides: Sides, scope: Scope, setup: GuestSetup | undefined): Promise<Difference | Stranded | string>;
   /** Whether a new disk has taken the name of one of these replicas, or one is among `stuckReplicas`, so that the guest's job keeps failing. */
   hasReplacedDisk(
     cluster: Cluster,

@@ -24,6 +24,11 @@ export interface Sides {
   readonly home: PveNode | undefined;
 }
 
+/** The guest's node has none of its disks. Unlike the other reasons against a comparison, this never ends by itself. */
+export interface Stranded {
+  readonly stranded: string;
+}
+
 export interface Difference {
   readonly hasData: boolean;
   /** The last sync that the differing volumes share with the guest, or else the present time. */
@@ -69,6 +74,12 @@ export function returnAdvice(guest: GuestSetup, node: string): string {
   return guest.ha === undefined
     ? `to return it to them: mv ${configPath(guest, guest.home)} ${configPath(guest, node)}`
     : 'see "If HA chose a node without a replica" in tailmox help failback';
+}
+
+/** The same as a finding's fix. */
+export function moveAdvice(guest: GuestSetup, node: string): string {
+  const start = guest.ha === undefined ? `; then on ${node}: ${guest.tool} start ${guest.id}` : "";
+  return `its disks are on ${node}; ${returnAdvice(guest, node)}${start}`;
 }
 
 /**

@@ -30,6 +30,8 @@ const heldGuest = z.object({
   /** "saving" means that a failover record has taken over, and reports its own progress. */
   state: z.enum(["waiting", "saving", "failed"]),
   reason: line,
+  /** Only if this node has the guest's disks and the guest's node has none: how the owner brings them together. */
+  wayBack: line.optional(),
 });
 export type HeldGuest = z.output<typeof heldGuest>;
 

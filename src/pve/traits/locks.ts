@@ -17,3 +17,8 @@ const KINDS: readonly LockKind[] = ["hibernated", "rewriting", "snapshotting", "
 export function kindOfLock(lock: string): LockKind | undefined {
   return KINDS.find((kind) => LOCKS[kind].includes(lock));
 }
+
+/** Whether the task that takes this lock never changes what is on the guest's disks. A clone's lock is on the new guest. */
+export function sparesDisks(lock: string): boolean {
+  return lock !== "clone" && [...LOCKS.locked, ...LOCKS.snapshotting, "migrate"].includes(lock);
+}

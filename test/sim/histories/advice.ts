@@ -15,9 +15,15 @@ export async function followAdvice(
 ): Promise<{ what: string; end: string } | undefined> {
   const { sim, invariants, history } = setup;
   const here = sim.nodes.find(({ canWrite, isStandalone }) => canWrite && !isStandalone);
-  const ordered = ["changes-set-aside", ...UNFINISHED, "guest-stray", "guest-diskless", "guest-off"].flatMap(
-    (id) => findings.filter((one) => one.id === id),
-  );
+  const ordered = [
+    "changes-set-aside",
+    ...UNFINISHED,
+    "guest-stray",
+    "guest-diskless",
+    "guest-stranded",
+    "guest-locked",
+    "guest-off",
+  ].flatMap((id) => findings.filter((one) => one.id === id));
   // An upgrade or a migration may be refused because of a later finding.
   let refused: { what: string; end: string } | undefined;
   for (const finding of ordered) {
@@ -51,7 +57,7 @@ async function useProxmox({ sim, invariants }: Setup, { fix, guest = "" }: Findi
     if (fix.includes("instead")) invariants.choices.chooseAsIn(sim.node(stray).db, guest, false);
   }
   const [, name = "", commands] = /on (\w+): ((?:qm|pct) (?:unlock|start) .*)/.exec(fix) ?? [];
-  for (const command of commands?.split("; ") ?? []) {
+  for (const command of commands?.replace(/\. .*/, "").split("; ") ?? []) {
     const node = sim.node(name);
     await sim.exec(node, node.system, command.split(" ")).catch(ignoreExit);
   }

@@ -225,7 +225,9 @@ export class Invariants {
           ? ["upgrade-unfinished"]
           : []),
         ...(this.retired.has(id) ? ["guest-off"] : []),
-        ...(this.isLeftByProxmox(id) ? ["guest-off", "guest-diskless", "changes-set-aside"] : []),
+        ...(this.isLeftByProxmox(id)
+          ? ["guest-off", "guest-diskless", "guest-stranded", "changes-set-aside"]
+          : []),
       ];
       if (state && !findings.some((one) => reasons.includes(one.id) && `${one.what} ${one.why}`.includes(id)))
         throw new Error(

@@ -4,7 +4,7 @@ import { allocate, findVolume, freeVolume, nextVolid, openVolume, placeOf } from
 import { type Call, Exit, type SimNode, type Volume, type World } from "../world.ts";
 import { giveWay } from "./give-way.ts";
 import { writeConfig } from "./guest-identity.ts";
-import { beginTask, configOn } from "./guests.ts";
+import { ACTIVE_TASKS, beginTask, configOn, upidOf } from "./guests.ts";
 
 /* What the simulated tasks of Proxmox have in common: the task list, the configuration, and the storages. */
 
@@ -18,6 +18,17 @@ export const parsedOn = (node: SimNode, id: string) => parseGuestConfig(configOn
 export function editConfig(node: SimNode, id: string, changes: Record<string, string | undefined>): void {
   const { path, text } = configOn(node, id);
   writeConfig(node, path, withSettings(text, new Map(Object.entries(changes))));
+}
+
+/** A backup job works on the guest until the result is called. */
+export function beginBackupJob(node: SimNode, id: string): () => void {
+  const line = `${upidOf(node, "vzdump", "", node.world.seconds)} 0\n`;
+  node.write(ACTIVE_TASKS, line + (node.read(ACTIVE_TASKS) ?? ""));
+  editConfig(node, id, { lock: "backup" });
+  return () => {
+    editConfig(node, id, { lock: undefined });
+    node.write(ACTIVE_TASKS, node.read(ACTIVE_TASKS)?.replace(line, ""));
+  };
 }
 
 /** The ID that the guest's next disk on that storage gets. */

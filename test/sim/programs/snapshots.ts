@@ -3,7 +3,7 @@ import { settingsIn, withoutSnapshots, withSettings } from "../../../src/pve/gue
 import { keyOf, kindOf, snapshotPath } from "../storages.ts";
 import { isLv, removeLv, snapshotLv } from "../thin-pools.ts";
 import { type Call, Exit, type Process, type Program, type SimNode } from "../world.ts";
-import { assertUnlocked, configOn, recordTask, setOption, TASKS } from "./guests.ts";
+import { assertUnlocked, beginTask, configOn, setOption, TASKS } from "./guests.ts";
 import { datasetsOf, ignoreExit, isLocked, jobsOf, settingsOf, withGuestLock } from "./replication.ts";
 import { destroySnapshot, takeSnapshot, volumeOn } from "./zfs.ts";
 
@@ -26,13 +26,14 @@ export const activeTasks = () => new Set<Task>();
 
 const isContainer = (node: SimNode, id: string) => configOn(node, id).path.includes("/lxc/");
 
-async function asTask({ node, process }: Call, verb: string, id: string, work: () => Promise<void>) {
+async function asTask(call: Call, verb: string, id: string, work: () => Promise<void>) {
+  const { node, process } = call;
   const task = { type: `${isContainer(node, id) ? "vz" : "qm"}${verb}`, id, process };
-  const started = node.world.seconds;
+  const endTask = beginTask(call, task.type, id);
   node.remember(activeTasks).add(task);
   await work().finally(() => {
     node.remember(activeTasks).delete(task);
-    recordTask(node, task.type, id, started);
+    endTask("OK");
   });
   return "";
 }

@@ -30,7 +30,7 @@ export function problemsOf(
       one.missed.length > 0
         ? one.missed.map((job) => loss(view, one, job, errors))
         : gap(view, one, errors, copies);
-    return [...own, ...unfrozenSyncs(one), ...unskipped(view, one)].map((draft) => ({
+    return [...own, ...unfrozenSyncs(one), ...unskipped(view, one), ...locked(one)].map((draft) => ({
       draft,
       guest: one.guest,
     }));
@@ -107,7 +107,7 @@ function gap(
     `GUESTS on ${one.guest.home} cannot be replicated automatically${BECAUSE}${reason}`;
   const why = "If that site fails, no other site has a replica. tailmox tries again every 5 min.";
   if (errors.length === 0) {
-    if (!isWanted(one) || one.busy === undefined) return [];
+    if (!isWanted(one) || one.busy === undefined || one.leftLock?.isHarmless === false) return [];
     const fix = "wait for that to end. If it does not, check the guest's task history and the other findings";
     return [{ id: "not-replicated", level: "advice", what: what(one.busy), why, fix }];
   }
@@ -136,6 +136,29 @@ function gap(
       fix,
     },
   ];
+}
+
+/** No wait ends a lock that has outlived its task, so the owner has to be told. */
+function locked(one: Surveyed): Draft[] {
+  const { guest, leftLock, plans } = one;
+  if (!leftLock || (plans.length === 0 && !isWanted(one))) return [];
+  const { lock, isHarmless, fix } = leftLock;
+  const about = {
+    guest: guest.id,
+    what: `GUESTS is locked (${lock}), although no task is working on it`,
+    fix,
+  };
+  const refusal = "Proxmox refuses to start, change, migrate or back up a locked guest.";
+  return isHarmless
+    ? [{ id: "lock-left", level: "advice", ...about, why: `${refusal} Its replication continues.` }]
+    : [
+        {
+          id: "guest-locked",
+          level: "danger",
+          ...about,
+          why: `${refusal} Its disks may be incomplete, so it gets no first replica, no restore point, and on LVM-thin no sync.`,
+        },
+      ];
 }
 
 const BECAUSE = "BECAUSE";

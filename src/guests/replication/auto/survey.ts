@@ -2,7 +2,8 @@
 
 import { readState } from "../../../host/state-file.ts";
 import { unix } from "../../../host/unix-text.ts";
-import { activitiesOf } from "../../../model/activity/activity.ts";
+import { type Activity, activitiesOf } from "../../../model/activity/activity.ts";
+import { findLeftLock, isHarmless, type LeftLock } from "../../../model/activity/left-locks.ts";
 import { readActivityFacts } from "../../../model/activity/read.ts";
 import { hindranceTo } from "../../../model/activity/rules.ts";
 import { awaitsItsStorages } from "../../../model/guests/former-storages.ts";
@@ -60,6 +61,7 @@ export interface Surveyed {
   readonly skipped: string | undefined;
   /** What has to end before its initial sync may be queued. */
   readonly busy: string | undefined;
+  readonly leftLock: LeftLock | undefined;
   readonly isQueued: boolean;
   /** One for each of its jobs and initial syncs, unless that is for another kind of storage than its disks. */
   readonly plans: readonly ProtectionPlan[];
@@ -79,15 +81,19 @@ export async function surveyNode(view: ClusterView, source: PveNode, home: strin
     here.text(HA_RESOURCES),
   ]);
   const stalled = queue.find(({ stage, trouble }) => stage === "handing over" && trouble?.fix);
-  const whyBusy = (guest: GuestSetup) =>
-    hindranceTo("auto", guest, activitiesOf(facts, guest))?.why ??
+  const whyBusy = (guest: GuestSetup, left: LeftLock | undefined) =>
+    hindranceTo(
+      "auto",
+      guest,
+      activitiesOf(facts, guest).filter((one) => !isHarmless(one, left)),
+    )?.why ??
     (stalled && `the initial sync of guest ${stalled.guest} has stalled`);
   const seen = { members: [...config.members.keys()], settings, failedOver, queue };
   const jobs = Map.groupBy(jobsOf(config), ({ guest }) => guest);
   // A guest may have arrived or left since the list of guests was read.
   const guests = files
     .filter(({ id, text }) => text !== "" && config.homes.get(id) === home)
-    .map(({ id, tool, text }): Surveyed => {
+    .map(async ({ id, tool, text }): Promise<Surveyed> => {
       const guest = setupOf({ id, tool, home, ha: requestedState(resources, id) }, text, config.storages);
       const own = jobs.get(id) ?? [];
       const plans = plansOf(config, guest, own, queue);
@@ -100,10 +106,17 @@ export async function surveyNode(view: ClusterView, source: PveNode, home: strin
         : (whyUnfit(view, guest, text) ??
           (awaitsItsStorages(config, adjustments, guest) ? RESTORED : undefined));
       const isQueued = queue.some((sync) => sync.guest === id && !sync.cancelled);
-      return { guest, record, isQueued, plans, busy: whyBusy(guest), ...needsOf(view, guest, record, unfit) };
+      const kinds = activitiesOf(facts, guest).map(({ kind }) => kind);
+      // tailmox's own work takes locks without a task, and has findings of its own if it is interrupted.
+      const isOurs = isRestored || kinds.some((kind) => LOCKING.includes(kind));
+      const leftLock = isOurs ? undefined : await findLeftLock(source, guest);
+      const busy = whyBusy(guest, leftLock);
+      return { guest, record, isQueued, plans, busy, leftLock, ...needsOf(view, guest, record, unfit) };
     });
-  return { source, queue, guests };
+  return { source, queue, guests: await Promise.all(guests) };
 }
+
+const LOCKING: readonly Activity["kind"][] = ["exchanging", "failing over"];
 
 function plansOf(
   config: ClusterConfig,

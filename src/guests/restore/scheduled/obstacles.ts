@@ -1,5 +1,7 @@
 /** The reasons for which a guest's snapshots are left alone for now. Each completes "It waits, because ...". */
 
+import type { Activity } from "../../../model/activity/activity.ts";
+import { findLeftLock, isHarmless } from "../../../model/activity/left-locks.ts";
 import { findHindrance } from "../../../model/activity/read.ts";
 import type { Cluster } from "../../../model/cluster.ts";
 import { driver } from "../../../model/disks/disks.ts";
@@ -16,7 +18,9 @@ export const BACKUP_RUNS = "a backup is running";
 export const IS_BUSY = "it is being replicated or migrated";
 
 export async function guestObstacle(cluster: Cluster, guest: GuestSetup): Promise<string | undefined> {
-  const busy = await findHindrance(await cluster.config(), "points", guest);
+  const left = await findLeftLock(cluster.here, guest);
+  const except = (one: Activity) => isHarmless(one, left);
+  const busy = await findHindrance(await cluster.config(), "points", guest, { except });
   if (busy) return busy.why;
   const isIdle = await cluster.replication.isIdle(cluster.here, guest.id, REPLICATION_S);
   return isIdle ? undefined : IS_BUSY;

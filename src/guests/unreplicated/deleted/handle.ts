@@ -12,7 +12,12 @@ import type { Cluster } from "../../../model/cluster.ts";
 import { driver } from "../../../model/disks/disks.ts";
 import { savedName } from "../../../model/disks/names.ts";
 import { syncSoon } from "../../../model/disks/replicas.ts";
-import { stuckReplicas, whyStranded, withoutLeftDisks } from "../../../model/disks/unreplicated.ts";
+import {
+  moveAdvice,
+  stuckReplicas,
+  whyStranded,
+  withoutLeftDisks,
+} from "../../../model/disks/unreplicated.ts";
 import type { ComparableVolume, Volume } from "../../../model/disks/volume.ts";
 import { hasConflict } from "../../../model/merge/conflicts.ts";
 import { readFailovers } from "../../../model/records/failover-file.ts";
@@ -216,7 +221,7 @@ async function selectVolumes(
   if (!isHere && (await readInstance(node, guest)) !== "off") return "compare";
   if (isUnsettled) return waiting(`the guest with this VMID is locked (${lock})`);
   const stranded = present && live && whyStranded(present, own, live.volumes);
-  if (stranded) return waiting(stranded);
+  if (stranded) return { ...waiting(stranded), wayBack: moveAdvice(present, node.name) };
   if (isRestored) {
     // The guest still has the original of a disk that was only excluded from replication.
     const stuck = present ? stuckReplicas(config, present, [...own.values()]) : [];

@@ -12,6 +12,7 @@ import { datasetIn } from "../../../pve/guests/storage.ts";
 import { isUnderWay, REPLACING, readListedTasks } from "../../../pve/guests/task-lists.ts";
 import type { PveNode } from "../../../pve/nodes.ts";
 import { renameLv, snapshotCommand } from "../../../storage/thin/lvm.ts";
+import { findLeftLock } from "../../activity/left-locks.ts";
 import { DISK_TASKS } from "../../activity/read.ts";
 import type { Cluster } from "../../cluster.ts";
 import { originsOf, presentHistory } from "./history.ts";
@@ -119,11 +120,20 @@ export function basePurpose(lvs: Store["lvs"], guest: string, target: string) {
 /** A frozen guest cannot shut down, and a disk that is being moved or resized may not match the configuration. */
 const TASKS = [...DISK_TASKS, "qmmove", "move_volume", "resize", "(qm|vz)(start|shutdown|reboot|snapshot)"];
 
-/** Why no version can be taken now. A hibernated VM has a lock, and so has a guest during the last sync of `migrate`. */
-export async function whyBusy(home: Reader, { id, settings }: GuestSetup): Promise<string | undefined> {
+/**
+ * Why no version can be taken now. A hibernated VM has a lock, and so has a guest during the last sync of `migrate`.
+ * Throws E_COPY_GUEST for a lock that no wait would end.
+ */
+export async function whyBusy(home: Reader, guest: GuestSetup): Promise<string | undefined> {
+  const { id, settings, title } = guest;
   const lock = settings.get("lock");
   if (settings.size === 0) return "its configuration is empty";
-  if (lock !== undefined && !["suspended", "migrate"].includes(lock)) return `it is locked (${lock})`;
+  if (lock !== undefined && !["suspended", "migrate"].includes(lock)) {
+    const left = await findLeftLock(home, guest);
+    if (!left) return `it is locked (${lock})`;
+    if (!left.isHarmless)
+      throw new UserError("E_COPY_GUEST", `${title} cannot be copied`, { likely: left.why, fix: left.fix });
+  }
   const task = (await readListedTasks(home, id, TASKS)).find(isUnderWay);
   return task && `Proxmox is running the task ${task.type}`;
 }
@@ -186,7 +196,8 @@ export async function historyOn(
 }
 
 function storedText({ text, settings }: GuestWithText): string {
-  return settings.get("lock") === "migrate" ? withSettings(text, new Map([["lock", undefined]])) : text;
+  const isOfTask = (settings.get("lock") ?? "suspended") !== "suspended";
+  return isOfTask ? withSettings(text, new Map([["lock", undefined]])) : text;
 }
 
 export function configHash(guest: GuestWithText): string {

@@ -23,7 +23,13 @@ import { readFailovers, readOpenFailovers } from "../../records/failover-file.ts
 import { dueStart, type Failover, oldDisksOf } from "../../records/failovers.ts";
 import { isBeingHandedOver } from "../../records/migration.ts";
 import { savedName, volumeOf } from "../names.ts";
-import { type Difference, readLeftDatasets, returnAdvice, type Sides } from "../unreplicated.ts";
+import {
+  type Difference,
+  readLeftDatasets,
+  returnAdvice,
+  type Sides,
+  type Stranded,
+} from "../unreplicated.ts";
 import type { SavedScope, Scope } from "../volume.ts";
 import { presentHistory } from "./history.ts";
 import { DAMAGED_TAG, replicaIn, unfinishedIn, versionName, versionsIn } from "./layout.ts";
@@ -85,7 +91,7 @@ export async function compare(
   sides: Sides,
   scope: Scope,
   setup: GuestSetup | undefined,
-): Promise<Difference | string> {
+): Promise<Difference | Stranded | string> {
   const { config, failed, home } = sides;
   const { guest } = scope;
   const thin = await readScope(failed, scope);
@@ -93,9 +99,12 @@ export async function compare(
   if (names.length === 0) return { hasData: false, copiedMs: clock.now(), receivedMs: undefined };
   if (await isBeingHandedOver(config.here, guest)) return "the guest is migrating";
   const live = home && (await readScope(home, scope));
-  const why = (await whyInUse(sides, guest)) ?? (setup && live && whyStranded(setup, failed, thin, live));
+  const why = await whyInUse(sides, guest);
+  if (why) return why;
+  const stranded = setup && live && whyStranded(setup, failed, thin, live);
+  if (stranded) return { stranded };
   const times = names.flatMap((name) => (live && forkOf(name, thin, live)?.timeMs) || []);
-  return why ?? { hasData: true, copiedMs: Math.min(clock.now(), ...times), receivedMs: undefined };
+  return { hasData: true, copiedMs: Math.min(clock.now(), ...times), receivedMs: undefined };
 }
 
 /** Call this after listing the volumes. Whatever brings a guest to a node announces that before it creates any. */

@@ -19,6 +19,7 @@ import type { Cluster } from "../../cluster.ts";
 import {
   type Difference,
   type Sides,
+  type Stranded,
   stuckReplicas,
   whyStranded,
   withoutLeftDisks,
@@ -30,13 +31,13 @@ export async function compareVolumes(
   sides: Sides,
   scope: Scope,
   setup: GuestSetup | undefined,
-): Promise<Difference | string> {
+): Promise<Difference | Stranded | string> {
   const { cluster, config, failed, home } = sides;
   const { guest } = scope;
   const volumes = await withoutLeftDisks(config, guest, failed.name, await readVolumes(failed, scope));
   const live = home ? await readVolumes(home, scope) : new Map<string, ZfsVolume>();
   const stranded = setup && whyStranded(setup, volumes, live);
-  if (stranded) return stranded;
+  if (stranded) return { stranded };
   const evidence = await readEvidence(sides, guest, volumes, live);
   // Only a record finds out where HA took a VM from. It ends by itself if there is nothing to save.
   const isOfHa = setup?.ha !== undefined && setup.tool === "qm";

@@ -7,6 +7,7 @@ import { AUTO_REPLICATE, REPLICATE_WINDOW } from "../../../../../src/model/setti
 import { applySettings } from "../../../../../src/settings/apply.ts";
 import { withMark } from "../../../../../src/testbed/vms.ts";
 import { setVersion } from "../../../../sim/programs/guest-identity.ts";
+import { beginBackupJob } from "../../../../sim/programs/guest-tasks.ts";
 import { JOBS } from "../../../../sim/programs/replication.ts";
 import { volumeOn } from "../../../../sim/programs/zfs.ts";
 import { killAtEachChange, simulate } from "../../../../sim/simulator.ts";
@@ -106,9 +107,10 @@ test("excluded, unfinished and temporary guests are skipped silently, and an idl
 
 test("a guest waits for its lock and for an upgrade, without an alert", () =>
   withAuto(async (sim) => {
-    await sim.addGuest("100", { config: "lock: migrate\n", running: false });
+    await sim.addGuest("100", { running: false });
+    const endBackup = beginBackupJob(sim.node("pve1"), "100");
     expect(await settle(sim)).toMatchObject([{ level: "advice", what: expect.stringContaining("locked") }]);
-    editGuest(sim, "100", (text) => text.replace("lock: migrate\n", ""));
+    endBackup();
     sim.node("pve1").write(UPGRADE_RECORD, "{}");
     expect(await settle(sim)).toMatchObject([{ level: "advice", what: expect.stringContaining("upgrade") }]);
     expect(jobs(sim)).toEqual([]);

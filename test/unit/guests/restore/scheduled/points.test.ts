@@ -12,6 +12,7 @@ import { SCHEDULED_DESCRIPTION } from "../../../../../src/pve/guests/snapshots.t
 import { pointSnapshot } from "../../../../../src/storage/zfs/names.ts";
 import { fillPool, freePool, reservations } from "../../../../sim/pool-space.ts";
 import { commandList } from "../../../../sim/processes.ts";
+import { beginBackupJob } from "../../../../sim/programs/guest-tasks.ts";
 import { setOption } from "../../../../sim/programs/guests.ts";
 import { withGuestLock } from "../../../../sim/programs/replication.ts";
 import { POOL, snapshotOn, volumeOn, WRITE_BYTES } from "../../../../sim/programs/zfs.ts";
@@ -105,10 +106,7 @@ test("a jump of the clock by years, and back, costs one point", () =>
 
 /** Each begins something to which the points give way, and returns what ends it. */
 const OBSTACLES: Record<string, (sim: Simulator) => () => void> = {
-  "it is locked (backup)"(sim) {
-    setOption(sim.node("pve1"), "100", "lock", "backup");
-    return () => setOption(sim.node("pve1"), "100", "lock", null);
-  },
+  "it is locked (backup)": (sim) => beginBackupJob(sim.node("pve1"), "100"),
   "it is being replicated or migrated"(sim) {
     const { promise, resolve } = Promise.withResolvers<void>();
     void withGuestLock(sim.node("pve1"), "100", () => promise);

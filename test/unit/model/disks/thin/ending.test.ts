@@ -13,7 +13,7 @@ import { GUEST_COPIES } from "../../../../../src/model/records/protection.ts";
 import { THIN_UNIT } from "../../../../../src/model/records/thin-pools.ts";
 import { THIN_JOBS_FILE } from "../../../../../src/pve/files/job-files.ts";
 import { editSections } from "../../../../../src/pve/files/section-file.ts";
-import { editConfig } from "../../../../sim/programs/guest-tasks.ts";
+import { beginBackupJob, editConfig } from "../../../../sim/programs/guest-tasks.ts";
 import { moveConfig } from "../../../../sim/programs/guests.ts";
 import { isActive } from "../../../../sim/programs/systemd.ts";
 import { type Simulator, simulate } from "../../../../sim/simulator.ts";
@@ -215,7 +215,7 @@ it("an initial sync says why it waits, and hands nothing over that was stopped o
   const entry = queued();
   expect([await advance(entry, { mustStop: async () => true }), entry.stage]).toEqual(["waiting", "sending"]);
   expect(await advance(queued({ stage: "handing over" }), { commit: async () => false })).toBe("waiting");
-  editConfig(sim.node("pve1"), "100", { lock: "backup" });
+  beginBackupJob(sim.node("pve1"), "100");
   expect(await errorOf(advance(entry))).toMatchObject({ message: expect.stringContaining("locked") });
 });
 
@@ -265,7 +265,7 @@ test.each<[string, number, (sim: Simulator) => unknown]>([
 );
 
 test.each<Change>([
-  ["is locked", (sim) => editConfig(sim.node("pve1"), "100", { lock: "backup" })],
+  ["is locked", (sim) => beginBackupJob(sim.node("pve1"), "100")],
   [
     "has a sync that does not end",
     (sim) =>

@@ -7,7 +7,7 @@ import { makeRoom } from "../../../../../src/model/disks/thin/room.ts";
 import { syncOnce } from "../../../../../src/model/disks/thin/run.ts";
 import { editFailovers } from "../../../../../src/model/records/failover-file.ts";
 import { saveConfig } from "../../../../../src/model/records/saved-configs.ts";
-import { editConfig } from "../../../../sim/programs/guest-tasks.ts";
+import { beginBackupJob, editConfig } from "../../../../sim/programs/guest-tasks.ts";
 import { moveConfig } from "../../../../sim/programs/guests.ts";
 import { type Simulator, simulate } from "../../../../sim/simulator.ts";
 import {
@@ -321,7 +321,7 @@ it("a point is taken once, and none while the guest is locked or has no configur
   await add(sim);
   const first = await takePoint(sim, "0100");
   expect(await takePoint(sim, "0100")).toEqual(first);
-  editConfig(sim.node("pve1"), "100", { lock: "backup" });
+  beginBackupJob(sim.node("pve1"), "100");
   expect([await takePoint(sim, "0200"), pointsOn(sim, "pve1")]).toEqual(["busy", ["0100"]]);
 });
 
