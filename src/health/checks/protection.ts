@@ -166,7 +166,7 @@ function remainingHolds({ members }: InspectedCluster): Finding[] {
 }
 
 /** `doctor` also compares the disks itself (../diskless-guests.ts), but not for the monitor, and not on every node. */
-function strandedGuests({ members }: InspectedCluster): Finding[] {
+export function strandedGuests({ members }: Pick<InspectedCluster, "members">): Finding[] {
   const holds = members.flatMap(({ name, owners, protection }) =>
     (protection?.held ?? []).flatMap(({ guest, wayBack }) => {
       const home = owners?.get(guest);

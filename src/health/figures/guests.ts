@@ -23,6 +23,7 @@ import { hasNoReplicaTag } from "../../model/replicas/remembered.ts";
 import { knownPoints } from "../../model/versions/known-points.ts";
 import type { GuestSetup } from "../../pve/guests/guest.ts";
 import { isCopyLate } from "../checks/backups.ts";
+import { strandedGuests } from "../checks/protection.ts";
 import { fixesOf, reachView, survives } from "../guest-protection.ts";
 import type { KnownGuests } from "../situation/guests.ts";
 import { missingNodes, namesOf } from "../situation/missing.ts";
@@ -173,6 +174,13 @@ function reportsOn({ members }: InspectedCluster, { cluster }: KnownGuests, id: 
     /** As the assessment has seen them. */
     earlierTargets: replicaNodes(cluster, { id, home: node }),
     isSilent: home?.silent !== undefined,
+    /** What ends its syncs before any job is late. */
+    standstill: [
+      ...strandedGuests({ members }),
+      ...(home?.applied?.parts ?? []).flatMap(({ problems }) =>
+        problems.filter((one) => one.id === "guest-locked"),
+      ),
+    ].find(({ guest }) => guest === id),
     stateTo: (target: string | null) =>
       home?.replication?.states.find((one) => isOwn(one) && one.target === target),
     sync: home?.initialSyncs?.find((one) => isOwn(one) && !one.isCancelled),
@@ -295,6 +303,8 @@ function hasOldBackup({ assessment: { source }, own, nowMs }: Case): boolean {
 }
 
 function behind(one: Case): Pick<Judgement, "detail" | "fixes"> | undefined {
+  const { standstill } = one.own;
+  if (standstill) return { detail: standstill.what, fixes: [standstill.fix] };
   const { assessment, own, isPaused } = one;
   const { source, node } = assessment;
   const { copy, sync } = own;

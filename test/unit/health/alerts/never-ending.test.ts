@@ -30,7 +30,7 @@ async function isReplicated(sim: Simulator, guest = "100"): Promise<boolean> {
   return sim.whereIs(write).some((place) => place.startsWith("pve2:"));
 }
 
-const stateOf = async (sim: Simulator) => (await statusOn(sim, "pve1")).figures.guests?.[0]?.state;
+const stateOf = async (sim: Simulator) => (await statusOn(sim, "pve1")).figures?.guests?.[0]?.state;
 const lock = (sim: Simulator, name: string | undefined) =>
   editConfig(sim.node("pve1"), "100", { lock: name });
 const alerts = (sim: Simulator) => JSON.stringify(ofKind(monitorsOf(sim).sent, "alert"));
@@ -65,7 +65,7 @@ for (const storage of STORAGES) {
       lock(sim, name);
       // Proxmox's own replication ignores every lock, but the replica of a guest that is being restored gets a hold.
       expect(await isReplicated(sim)).toBe(storage === "zfs" && name === "rollback");
-      if (storage === "thin") expect(await stateOf(sim)).toMatch(/behind|blocked/);
+      expect(await stateOf(sim)).toMatch(/behind|blocked/);
       expect(alerts(sim)).toMatch(/although no task.*qm unlock 100/);
       expect(alerts(sim)).not.toMatch(/wait for that|the scheduler/);
       const finding = (await findingsOf(sim)).find(({ id }) => id === "guest-locked");
