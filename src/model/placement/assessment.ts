@@ -136,6 +136,8 @@ export interface AssessOptions {
   readonly lostSite?: string | undefined;
   /** The nodes that are still online at a site that is being failed over. They get no guest. */
   readonly avoided?: readonly string[] | undefined;
+  /** The nodes that have returned at another location (src/model/sites/moved.ts). They get no guest either. */
+  readonly moved?: readonly string[] | undefined;
   /** All guests of the cluster. One that serves a storage may itself have a disk on a storage that is lost. */
   readonly guests?: readonly GuestSetup[];
   /** The guests of `lost` that the failover starts, by VMID. `placeGuests` adds those that it places. */

@@ -27,6 +27,7 @@ import {
 import { type NodeFacts, readNodeFacts } from "../../../model/placement/node-facts.ts";
 import type { Outage } from "../../../model/placement/storage-fate.ts";
 import type { SettingChange } from "../../../model/records/adjustments.ts";
+import { readEntries } from "../../../model/sites/moved.ts";
 import type { BackupOptions } from "../../../model/versions/backups.ts";
 import {
   adjustSections,
@@ -94,6 +95,7 @@ export interface Survey {
   readonly tasks: readonly ClusterTask[];
   /** The outage that a test supposes. */
   readonly supposed?: Outage;
+  readonly moved: AssessOptions["moved"];
 }
 
 export async function readSurvey(
@@ -110,6 +112,9 @@ export async function readSurvey(
     // The tasks only serve a remark about snapshots, and `formatRollback` allows for a list that is incomplete.
     guests.some(({ settings }) => settings.has("parent")) ? cluster.guests.recentTasks().catch(() => []) : [],
   ]);
+  // A damaged record must not prevent a failover, and an owner who runs it on a node has found that node.
+  const locations = await readEntries(cluster.here).catch(() => []);
+  const moved = locations.flatMap(({ node, seen }) => (seen && node !== cluster.here.name ? node : []));
   const known = new Map(replicas);
   const withThin = (node: NodeFacts): Replicas | undefined => {
     const [zfs, thin] = [known.get(node.name), thinFactsOf(facts.storages, node, guests)?.replicas];
@@ -118,6 +123,7 @@ export async function readSurvey(
       : zfs;
   };
   return {
+    moved,
     facts,
     // No guest is placed on a node whose replicas cannot be compared with the configuration.
     nodes: nodes.map((node) => (known.get(node.name) ? node : { ...node, datasets: undefined })),
@@ -187,7 +193,7 @@ function placeAllowed(
   const { placed, left } = place(
     { ...survey, facts: asFrozen(survey.facts, guests) },
     guests,
-    { ...options, ...survey.supposed },
+    { ...options, ...survey.supposed, moved: survey.moved },
     fixed,
   );
   const refused = yes && !acceptRisks.includes(MISSING_DATA) ? placed.filter(lacksData) : [];

@@ -42,6 +42,12 @@ export const checkTemplate: Check = (context, key) => {
 };
 
 export function checkAvoided({ options, node, guest, obstacles }: Context): void {
+  if (options.moved?.includes(node.name))
+    obstacles.push({
+      key: "location",
+      why: `${node.name} has returned at another location, and may have been stolen`,
+      fix: `if you have moved it, run this command on ${node.name}, or first: tailmox back ${node.name}`,
+    });
   if (!options.avoided?.includes(node.name)) return;
   obstacles.push({
     key: "site",

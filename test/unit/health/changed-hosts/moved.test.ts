@@ -1,7 +1,9 @@
 /** A node that returns behind another router and under another public address may have been stolen. */
 
 import { expect } from "bun:test";
+import { obstacleOf } from "../../../../src/errors.ts";
 import { readStatus } from "../../../../src/health/overview.ts";
+import type { Cluster } from "../../../../src/model/cluster.ts";
 import { NODE_LOCATIONS_STATE } from "../../../../src/model/records/node-locations.ts";
 import { connectTo } from "../../../sim/programs/host-networks.ts";
 import { pathsOf } from "../../../sim/programs/paths.ts";
@@ -74,6 +76,11 @@ for (const storage of ["zfs", "thin"] as const) {
     await expect(sim.run("pve1", (cluster) => migration(cluster, { target: "pve2" }))).rejects.toMatchObject({
       code: "E_NODE_MOVED",
     });
+    const sync = async (cluster: Cluster) => {
+      const [job] = await cluster.replication.jobs("100");
+      await cluster.replication.run(cluster.here, job?.id ?? "");
+    };
+    await expect(sim.run("pve1", sync)).rejects.toMatchObject({ code: "E_NODE_MOVED" });
     await sim.run("pve1", mark("away", "pve2"));
     expect(await receives(sim, "pve2")).toBe(false);
     await sim.run("pve1", mark("back", "pve2"));
@@ -160,3 +167,22 @@ story("a node whose release has recorded no location is not held", PAIR, async (
   await sim.boot("pve2");
   expect(await receives(sim, "pve2", "pve1")).toBe(true);
 });
+
+const THREE = { namedSites: { home: ["pve1"], parents: ["pve2"], office: ["pve3"] } };
+
+story(
+  "a failover starts no guest on a node that has moved, until the owner confirms that",
+  THREE,
+  async (sim) => {
+    await prepare(sim);
+    await carry(sim, "pve2", elsewhere(sim, "pve2"));
+    await timer(sim);
+    await sim.crash("pve1");
+    const outcome = await obstacleOf(() => sim.run("pve3", failover()));
+    expect(`${outcome?.likely} ${sim.output}`).toContain("pve2 has returned at another location");
+    expect(sim.runningOn("100")).toEqual([]);
+    await sim.run("pve3", mark("back", "pve2"));
+    await sim.run("pve3", failover());
+    expect(sim.runningOn("100")).toEqual(["pve2"]);
+  },
+);
