@@ -1,5 +1,6 @@
 import { dirname } from "node:path/posix";
 import { clock } from "../../../host/clock.ts";
+import { parseGuestConfig, snapshotNames } from "../../../pve/guests/config.ts";
 import { readSetup } from "../../../pve/guests/guest.ts";
 import { datasetsIn } from "../../../pve/guests/storage.ts";
 import type { ClusterConfig, PveNode } from "../../../pve/nodes.ts";
@@ -19,6 +20,7 @@ import type { Dataset, Snapshot } from "../../../storage/zfs/datasets.ts";
 import { readSnapshotUses, type SnapshotUse } from "../../../storage/zfs/dependents.ts";
 import { isBarrier, isOfJob } from "../../../storage/zfs/names.ts";
 import type { Failover } from "../../records/failovers.ts";
+import { readSavedConfig } from "../../records/saved-configs.ts";
 import { isLarge } from "../../space/churn.ts";
 import { savedName } from "../names.ts";
 import { type SaveOptions, type Sides, whyStranded, withoutLeftDisks } from "../unreplicated.ts";
@@ -55,6 +57,7 @@ async function saveMore({ config, failed, home }: Sides, failover: Failover, opt
   const attached = await readAttached(config, failover.guest, old, live ?? new Map());
   const limits = jobsOf(config, failover.guest).flatMap(({ limitMbit }) => limitMbit ?? []);
   const limitMbit = limits.length > 0 ? Math.min(...limits) : undefined;
+  const listed = snapshotNames(parseGuestConfig((await readSavedConfig(config.here, failover)) ?? ""));
   let hasSent = false;
   const staying = new Map<Dataset, string>();
   for (const volume of old.values()) {
@@ -74,7 +77,7 @@ async function saveMore({ config, failed, home }: Sides, failover: Failover, opt
       staying.set(volume, "other data there is based on them");
       continue;
     }
-    if (!(await hasChangedData(failed.zfs, volume, base))) continue;
+    if (!hasListed(volume, running, listed) && !(await hasChangedData(failed.zfs, volume, base))) continue;
     if (!isBehindBarrier(volume)) {
       staying.set(volume, `${failed.name} had no space for the snapshot with which to send them`);
       continue;
@@ -83,7 +86,7 @@ async function saveMore({ config, failed, home }: Sides, failover: Failover, opt
     const hasBegun = clone !== undefined && clone.snapshots.length > 0;
     // An older /etc/pve has brought back the record of an earlier save. `isAllSaved` gets these changes a new one.
     if (hasBegun && !commonSnapshot(volume, clone)) continue;
-    const stream = nextStream(volume, hasBegun ? clone : running);
+    const stream = nextStream(volume, hasBegun ? clone : running, listed);
     if (!stream) continue;
     const origin = hasBegun ? undefined : `${volume.name}@${base.name}`;
     const shortage =
@@ -141,9 +144,14 @@ async function readWithBarriers(node: PveNode, failover: Failover) {
 /**
  * The guest's own snapshots since the last sync are sent too, because one of them may have data that was deleted later.
  */
-export function nextStream(volume: Dataset, arrived: Dataset) {
-  if (unsentBytes(volume, arrived) === 0) return undefined;
+export function nextStream(volume: Dataset, arrived: Dataset, listed: readonly string[] = []) {
+  if (unsentBytes(volume, arrived) === 0 && !hasListed(volume, arrived, listed)) return undefined;
   return missingStreams(volume, arrived, (one) => !isOfJob(one))[0];
+}
+
+/** Whether `other` lacks one of the guest's snapshots. That has to be saved even on a disk that has not changed. */
+function hasListed(volume: Dataset, other: Dataset | undefined, listed: readonly string[]): boolean {
+  return extraSnapshots(other, volume).some(({ name }) => listed.includes(name));
 }
 
 /**
