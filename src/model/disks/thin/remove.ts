@@ -36,7 +36,7 @@ export async function planRemoval(cluster: Cluster, removal: Removal, node: PveN
     others,
     isEmpty: onSource.length + onTarget.length === 0 && !removal.queued && !removal.job,
     async apply() {
-      const now = await classify(cluster, removal, node);
+      const now = await classify(cluster, removal, node, others.length > 0);
       // The source's versions go last, because they prove what the target's are.
       await deleteVersion(node, ...now.onTarget);
       await deleteVersion(removal.source, ...now.onSource);
@@ -45,7 +45,8 @@ export async function planRemoval(cluster: Cluster, removal: Removal, node: PveN
   };
 }
 
-async function classify(cluster: Cluster, removal: Removal, node: PveNode) {
+/** `isSpared` means that the plan has said that the replica stays. */
+async function classify(cluster: Cluster, removal: Removal, node: PveNode, isSpared = false) {
   const { guest } = removal;
   const home = (await cluster.config()).homes.get(guest);
   const [source, target] = await Promise.all([readSide(removal.source, guest), readSide(node, guest)]);
@@ -53,6 +54,7 @@ async function classify(cluster: Cluster, removal: Removal, node: PveNode) {
   const disks = target.store.lvs.filter(({ name }) => guestOfDisk(name) === guest);
   const lacksDisks = pair !== undefined && !hasDisksIn(pair.source.store, pair.guest);
   const isReplica =
+    !isSpared &&
     pair !== undefined &&
     !lacksDisks &&
     !target.versions.some((one) => one.isHeld || one.disks.some((disk) => isLinked(disk, disks))) &&

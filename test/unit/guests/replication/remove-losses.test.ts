@@ -1,4 +1,6 @@
 import { expect, test } from "bun:test";
+import { planRemoval } from "../../../../src/guests/replication/remove.ts";
+import { POOL } from "../../../sim/programs/zfs.ts";
 import { type Simulator, simulate } from "../../../sim/simulator.ts";
 import { fillThinPool } from "../../../sim/thin-pools.ts";
 import { user } from "../failover/on-simulator.ts";
@@ -72,4 +74,19 @@ test("a restore point that only the replica has is named", () =>
     await removeAnswering(sim, [true]);
     expect(sim.output).toContain(`!! Guest 100 can no longer go back to ${point}, which only pve2 has.`);
     expect(await namesOf(sim)).toEqual(["one"]);
+  }));
+
+test("a dataset of which the plan says that it stays is not deleted if it has become a replica meanwhile", () =>
+  simulate({}, async (sim) => {
+    await sim.addGuest("100", { replicas: ["pve2"] });
+    const name = `${POOL}/vm-100-disk-0`;
+    const replica = sim.node("pve2").volumes.get(name);
+    if (replica) replica.data = [...replica.data, "written on pve2"];
+    await sim.run("pve1", async (cluster) => {
+      const { losses, steps } = await planRemoval(cluster, { ...REQUEST, keep: false });
+      expect(losses.join()).toContain(`${name} stays on pve2`);
+      await cluster.replication.run(await cluster.node("pve1"), "100-0");
+      for (const step of steps) await step.do(cluster.here, () => undefined);
+    });
+    expect(sim.node("pve2").volumes.has(name)).toBe(true);
   }));

@@ -41,14 +41,23 @@ export async function planReplicaRemoval(
   const isGone = replicas.length === 0 && !removal.queued && !removal.job;
   const orphans = isGone ? await orphanPrefixes(cluster, config, removal, onSource) : [];
   const isEmpty = isGone && !hasSnapshots && orphans.length === 0;
-  return { replicas, others, isEmpty, apply: () => deleteReplicas(cluster, removal, target, orphans) };
+  return {
+    replicas,
+    others,
+    isEmpty,
+    apply: () => deleteReplicas(cluster, removal, target, orphans, others),
+  };
 }
 
-/** Separates the replicas on the target, which may be deleted, from datasets that may have data of their own. */
+/**
+ * Separates the replicas on the target, which may be deleted, from datasets that may have data of their own. The plan has
+ * said that those in `spared` stay.
+ */
 async function classify(
   { homes }: ClusterConfig,
   { guest, source, queued, datasets }: Removal,
   target: PveNode,
+  spared: readonly string[] = [],
 ) {
   const [onSource, onTarget] = await Promise.all([
     source.zfs.datasets(datasets),
@@ -56,6 +65,7 @@ async function classify(
   ]);
   const wasSent = ({ guid }: Snapshot) => queued?.sent.includes(guid) ?? false;
   const isReplica = (dataset: Dataset) =>
+    !spared.includes(dataset.name) &&
     // If the guest has moved to the target, any dataset with a complete snapshot may be its disk.
     (homes.get(guest) !== target.name || dataset.snapshots.length === 0) &&
     isUnchangedReplica(onSource.get(dataset.name), dataset, wasSent);
@@ -121,11 +131,12 @@ async function deleteReplicas(
   removal: Removal,
   target: PveNode,
   orphans: readonly string[],
+  spared: readonly string[],
 ): Promise<string[]> {
   const { source, datasets } = removal;
   for (const dataset of datasets) await target.zfs.endReceiver(dataset);
   const config = await cluster.config();
-  const { replicas, others, onSource } = await classify(config, removal, target);
+  const { replicas, others, onSource } = await classify(config, removal, target, spared);
   const prefixes = [
     initialSyncPrefix(target.name),
     ...orphans,
