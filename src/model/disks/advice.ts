@@ -46,6 +46,8 @@ export interface NamedVolume {
   /** The VMID in its name, also if the owner has renamed it. */
   readonly guest: string;
   readonly tool: string;
+  /** The names of the owner's snapshots that `removal` takes along. */
+  readonly ownSnapshots: readonly string[];
   /** It is from `tailmox restore --as`. */
   readonly isSecondGuest: boolean;
   /** The storage's own command that deletes it. */
@@ -207,7 +209,8 @@ export function cancelSync(guest: string, target: string): FootprintAdvice {
 export function destroy(
   kind: FootprintAdvice["kind"],
   what: string,
-  { removal }: NamedVolume,
+  { removal, ownSnapshots }: NamedVolume,
 ): FootprintAdvice {
-  return advice(kind, what, "delete it permanently", removal);
+  const also = ownSnapshots.length > 0 ? `, with your snapshots (${ownSnapshots.join(", ")})` : "";
+  return advice(kind, what, `delete it permanently${also}`, removal);
 }

@@ -1,4 +1,5 @@
 import { expect, test } from "bun:test";
+import { obstacleOf } from "../../../src/errors.ts";
 import { deleteSavedData } from "../../../src/guests/unreplicated/saved-data.ts";
 import { diagnoseCluster } from "../../../src/health/doctor.ts";
 import { footprintLines, readFootprint } from "../../../src/health/footprint.ts";
@@ -50,8 +51,14 @@ async function workOf(words: readonly string[]): Promise<Work<unknown>> {
     return remove({ guests: [guest], target: second ?? "" });
   expect([name, action]).toEqual(["failover", "delete"]);
   const acceptRisks = (["whole-disk"] as const).filter((one) => words.includes(one));
-  return (cluster, ui) =>
-    deleteSavedData(cluster, { ...OPTIONS, id: String(flags["--unreplicated"]), acceptRisks }, ui);
+  const options = { ...OPTIONS, id: String(flags["--unreplicated"]), acceptRisks };
+  return async (cluster, ui) => {
+    const refusal = await obstacleOf(() => deleteSavedData(cluster, options, ui));
+    // The list never names the owner's snapshots for them. The refusal does, and the owner pastes that too.
+    const withSnapshots = /--with-snapshots (\S+)$/.exec(refusal?.fix ?? "")?.[1]?.split(",");
+    if (withSnapshots) await deleteSavedData(cluster, { ...options, withSnapshots }, ui);
+    else if (refusal) throw refusal;
+  };
 }
 
 function killedAt(sim: Simulator, command: RegExp, work: Work<unknown>) {

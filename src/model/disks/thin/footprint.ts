@@ -26,6 +26,7 @@ import { hasCloneMark, mountedName, partsOf } from "./clones.ts";
 import { freedByLvs } from "./freed.ts";
 import { fieldsOf, unfinishedIn, versionsIn } from "./layout.ts";
 import { lvOf, readStore, type Store, type StoredVersion } from "./store.ts";
+import { snapshotsOf } from "./volumes.ts";
 
 export const thinFootprint: Driver["footprint"] = async (cluster, node, measureWithinMs) => {
   const store = await readStore(node);
@@ -93,6 +94,7 @@ async function adviceForVolume(records: Records, store: Store, name: string) {
     guest,
     isSecondGuest,
     tool: setup?.tool ?? "qm",
+    ownSnapshots: [...snapshotsOf(store, name).keys()],
     removal: removal(partsOf(store, name)),
   });
 }

@@ -44,6 +44,7 @@ import {
 import type { FootprintAdvice, FootprintItem } from "../footprint.ts";
 import { isClonedDataset } from "./clones.ts";
 import { freedByNames } from "./freed.ts";
+import { restorableAmong } from "./lineage.ts";
 import { isHeldBarrier } from "./volumes.ts";
 
 export async function footprint(
@@ -166,6 +167,9 @@ async function readFootprintFacts(cluster: Cluster, node: PveNode): Promise<Foot
       role,
       tool,
       removal: deletion,
+      ownSnapshots: restorableAmong(dataset.name, dataset.snapshots).flatMap(({ kind, name }) =>
+        kind === "other" ? name : [],
+      ),
       isSecondGuest:
         isDisk && (await hasSecondGuestNote(records, guest)) && (await isClonedDataset(node, dataset.name)),
       listedPoints: isDisk && dataset.snapshots.length > 0 ? await readListedPoints(config, guest) : [],

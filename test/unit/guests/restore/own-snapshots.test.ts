@@ -2,10 +2,12 @@ import { describe, expect, test } from "bun:test";
 import { failBack } from "../../../../src/guests/failback/failback.ts";
 import { planDeletion } from "../../../../src/guests/unreplicated/deletion.ts";
 import { deleteSavedData } from "../../../../src/guests/unreplicated/saved-data.ts";
+import { driver } from "../../../../src/model/disks/disks.ts";
 import { readFailovers } from "../../../../src/model/records/failover-file.ts";
 import { nameOf } from "../../../../src/model/records/failovers.ts";
 import { localTime } from "../../../../src/model/versions/times.ts";
 import { snapshotNames } from "../../../../src/pve/guests/config.ts";
+import { POOL } from "../../../sim/programs/zfs.ts";
 import { killAtEachChange, type Simulator, type Work } from "../../../sim/simulator.ts";
 import { createLv } from "../../../sim/thin-pools.ts";
 import { editConfig, said } from "../failover/backed-up.ts";
@@ -167,6 +169,35 @@ describe("the owner's snapshot on ZFS", () => {
     await byHand(sim, "destroy", "900");
     await sim.run("pve2", cleanUp(["before-upgrade"]));
     expect(records(sim)).toEqual([]);
+  });
+
+  itOnZfs("is saved on every disk, although nothing has been written since the last sync", async (sim) => {
+    await sim.addGuest("100", { replicas: ["pve2"], disks: ["local-zfs", "local-zfs"] });
+    sim.write("100");
+    await sim.runJob("100-0");
+    const data = dataOf(sim);
+    for (const name of ["first", "second"]) await on(sim, "pve1", `qm snapshot 100 ${name}`);
+    await sim.crash("pve1");
+    await sim.run("pve2", failover());
+    await bootAndSave(sim);
+    sim.write("100");
+    await sim.runJob("100-0");
+    expect(await namesOf(sim)).toEqual(expect.arrayContaining(["first", "second"]));
+    await sim.run("pve2", restoring("second"));
+    expect(dataOf(sim)).toEqual(data);
+    expect(snapshotNames(configOf(sim))).toEqual(["first", "second"]);
+    await sim.runJob("100-0");
+  });
+
+  itOnZfs("is named in the advice that destroys a disk which was set aside by hand", async (sim) => {
+    await addHistory(sim);
+    const items = await sim.run("pve1", async (cluster) => {
+      await cluster.here.zfs.clone(`${POOL}/vm-100-disk-0@one`, `${POOL}/kept-vm-100-disk-0`);
+      await cluster.here.zfs.snapshot(`${POOL}/kept-vm-100-disk-0@mine`);
+      return driver.footprint(cluster, await cluster.node("pve1"));
+    });
+    const { effect } = items.find(({ command }) => command.startsWith("zfs destroy -r")) ?? {};
+    expect(effect).toBe("delete it permanently, with your snapshots (mine)");
   });
 
   itOnZfs("that has left the guest with a restore has to be named too", async (sim) => {
