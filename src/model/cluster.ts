@@ -5,14 +5,12 @@ import { type Guests, openGuests } from "../pve/guests/guests.ts";
 import { type Ha, openHa } from "../pve/ha.ts";
 import { isOnline, noCluster } from "../pve/membership.ts";
 import { type Nodes, openNodes } from "../pve/nodes.ts";
-import { guestOfJob } from "../pve/replication/jobs.ts";
 import { openReplication, type Replication } from "../pve/replication/replication.ts";
 import type { ClusterStatus, Membership } from "../pve/types.ts";
 import type { Inspection, InspectOptions } from "./inspection/inspect.ts";
 import { type LockOptions, withLock } from "./lock.ts";
 import { readMembership } from "./membership.ts";
 import { openState, type State } from "./records/access.ts";
-import { assertNotMoved, readEntries } from "./sites/moved.ts";
 import { readSites, type Sites } from "./sites/sites.ts";
 
 /** A Proxmox VE cluster, as seen from one of its nodes. A command opens one and hands it to its feature. */
@@ -60,22 +58,8 @@ export function openCluster(here: Host): Cluster {
     withLock: (purpose, work, options) => withLock(nodes, purpose, work, options),
     corosync: openCorosyncConfig(here),
     guests: openGuests(nodes),
-    replication: withoutMovedTargets(nodes, openReplication(nodes)),
+    replication: openReplication(nodes),
     ha: openHa(nodes),
     state: (file) => openState(here, file),
-  };
-}
-
-/** Proxmox's runs do not pass the admission, so one that a command asks for is refused here (sites/moved.ts). */
-function withoutMovedTargets(nodes: Nodes, replication: Replication): Replication {
-  return {
-    ...replication,
-    async run(source, id, why) {
-      const isWatched = (await readEntries(source)).length > 0;
-      const job = isWatched && (await replication.jobs(guestOfJob(id))).find((one) => one.id === id);
-      if (job && (await isOnline(source, job.target)))
-        await assertNotMoved(source, await nodes.node(job.target));
-      return replication.run(source, id, why);
-    },
   };
 }

@@ -3,7 +3,6 @@
  * one, and the other's troubles stay there.
  */
 
-import type { Host } from "../../host/host.ts";
 import type { GuestSetup } from "../../pve/guests/guest.ts";
 import { readSetups } from "../../pve/guests/guest.ts";
 import { thinPoolsOf } from "../../pve/guests/storage.ts";
@@ -17,6 +16,7 @@ import type { DataSwitch } from "../records/switches.ts";
 import { unswitchedOf } from "../records/switches.ts";
 import { inOrder } from "./advice.ts";
 import type { Driver, Inventory } from "./driver.ts";
+import { runJob } from "./replicas.ts";
 import type { ReplicatedGuest } from "./replicated-guest.ts";
 import { readReplicatedGuest } from "./replicated-guest.ts";
 import { thinDriver as thin } from "./thin/driver.ts";
@@ -153,8 +153,7 @@ export const driver = {
   ...routed,
   ...onlyOnZfs,
   /** Runs a job to its end. Throws E_COPY_FAILED, or E_COPY_ROOM if a move does not fit into a thin pool. */
-  sync: ({ replication }: Cluster, source: Host, job: string, why?: "for a move") =>
-    replication.run(source, job, why),
+  sync: runJob,
   /** This follows `exchange`. On LVM-thin, the next sync builds on the same base as before. */
   async rebase(cluster: Cluster, change: DataSwitch): Promise<void> {
     if (splitSwitch(change).some(([one]) => one === zfs)) await rebaseReplicas(cluster, change);

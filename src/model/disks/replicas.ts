@@ -1,13 +1,16 @@
 /** The terms in which a driver creates, updates and removes replicas. The queue, the plans and the consent are the feature's. */
 
+import type { Host } from "../../host/host.ts";
 import type { Step } from "../../host/step.ts";
 import type { PveNode } from "../../pve/nodes.ts";
 import type { JobKind, ReplicaId, ReplicationJob } from "../../pve/replication/jobs.ts";
+import { guestOfJob } from "../../pve/replication/jobs.ts";
 import type { JobSettings } from "../../pve/replication/replication.ts";
 import { isPostponed } from "../../pve/replication/state.ts";
 import type { Usages } from "../../storage/pool.ts";
 import type { Cluster } from "../cluster.ts";
 import type { InitialSync } from "../records/initial-syncs.ts";
+import { assertNotMoved, readEntries } from "../sites/moved.ts";
 import type { SpaceNeed } from "../storages/space.ts";
 import type { ReplicatedGuest, ReplicatedVolume } from "./replicated-guest.ts";
 import type { Volume } from "./volume.ts";
@@ -127,4 +130,14 @@ export async function syncSoon(
   // The guest's node lets a postponed job continue once it has seen that the run fits.
   if (isPostponed(state) || (when && !state?.fail_count)) return;
   await replication.scheduleNow(source, job.id);
+}
+
+/** Runs a job to its end. Proxmox's runs pass no admission, so this throws E_NODE_MOVED for them (../sites/moved.ts). */
+export async function runJob(cluster: Cluster, source: Host, id: string, why?: "for a move"): Promise<void> {
+  const { replication } = cluster;
+  const isWatched = (await readEntries(source)).length > 0;
+  const job = isWatched && (await replication.jobs(guestOfJob(id))).find((one) => one.id === id);
+  if (job && (await cluster.isOnline(job.target)))
+    await assertNotMoved(source, await cluster.node(job.target));
+  await replication.run(source, id, why);
 }

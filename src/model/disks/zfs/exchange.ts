@@ -26,6 +26,7 @@ import { readFailovers } from "../../records/failover-file.ts";
 import type { DiskSwitch } from "../../records/switches.ts";
 import { type DataSwitch, switchFailure, unswitchedOf } from "../../records/switches.ts";
 import { savedName } from "../names.ts";
+import { runJob } from "../replicas.ts";
 import { holdOrigins } from "./barriers.ts";
 import { snapshotSaved } from "./clones.ts";
 import { copyProperties, READ_ONLY, unmount } from "./gather.ts";
@@ -172,7 +173,7 @@ export async function updateReplica(
   // The first call keeps a base that the run would delete, and the second holds those that the run has brought.
   const failovers = await readFailovers(cluster.here, change.guest);
   await holdOrigins(target, failovers);
-  await cluster.replication.run(node, job.id);
+  await runJob(cluster, node, job.id);
   await holdOrigins(target, failovers);
 }
 

@@ -4,6 +4,7 @@ import { expect } from "bun:test";
 import { obstacleOf } from "../../../../src/errors.ts";
 import { readStatus } from "../../../../src/health/overview.ts";
 import type { Cluster } from "../../../../src/model/cluster.ts";
+import { driver } from "../../../../src/model/disks/disks.ts";
 import { NODE_LOCATIONS_STATE } from "../../../../src/model/records/node-locations.ts";
 import { connectTo } from "../../../sim/programs/host-networks.ts";
 import { pathsOf } from "../../../sim/programs/paths.ts";
@@ -78,7 +79,7 @@ for (const storage of ["zfs", "thin"] as const) {
     });
     const sync = async (cluster: Cluster) => {
       const [job] = await cluster.replication.jobs("100");
-      await cluster.replication.run(cluster.here, job?.id ?? "");
+      await driver.sync(cluster, cluster.here, job?.id ?? "");
     };
     await expect(sim.run("pve1", sync)).rejects.toMatchObject({ code: "E_NODE_MOVED" });
     await sim.run("pve1", mark("away", "pve2"));

@@ -14,6 +14,7 @@ import {
 import { pauseJobs, resumeJobs } from "../../../activity/pauses.ts";
 import type { Cluster } from "../../../cluster.ts";
 import type { InitialSync } from "../../../records/initial-syncs.ts";
+import { runJob } from "../../replicas.ts";
 import { type Disk, readZfsReplica, type ZfsReplica } from "./facts.ts";
 
 /** The snapshots that the initial sync has taken of a disk, including one that was already renamed for the job. */
@@ -149,7 +150,7 @@ export async function handOver(
   const { schedule, limitMbit, datasets } = sync;
   await cluster.replication.update(source, job, { schedule, limitMbit });
   await resumeJobs(cluster, [job]);
-  await cluster.replication.run(source, job);
+  await runJob(cluster, source, job);
   const [unsynced] = (await readZfsReplica(cluster, config, sync)).disks;
   if (unsynced) {
     throw new UserError(
