@@ -241,9 +241,13 @@ function judge(one: Case): Judgement {
     return { state: "partial", detail: [without + when, ...remarks].join("; "), fixes };
   }
   const unasked = whyOnlyByName(one.cluster, guest, assessment);
-  return unasked
-    ? { state: "by-name", detail: [unasked, ...remarks].join("; ") }
-    : { state: "protected", detail: remarks.join("; ") };
+  if (!unasked) return { state: "protected", detail: remarks.join("; ") };
+  const isDoubtful = !assessment.onlyByName && mayHaveRun(one.cluster, guest);
+  return {
+    state: "by-name",
+    detail: [unasked, ...remarks].join("; "),
+    ...(isDoubtful && { level: "advice" }),
+  };
 }
 
 /** A node that is off cannot start anything, whatever it had when it was last read. */

@@ -143,7 +143,9 @@ export function listLeftOut(records: readonly AdjustmentRecord[], guests: readon
       const found = leftOutOn(records, guest, node);
       // Of a node where the guest only stayed between two failovers, nothing but data is of further interest.
       const isItsNode = node === guest.home || node === originOf(records, guest);
-      return found && (isItsNode || found.volumes.length > 0) ? [found] : [];
+      // A guest lacks nothing while it is away and merely starts at boot there.
+      const changes = found?.changes.filter(({ key }) => key !== "onboot" || node === guest.home) ?? [];
+      return found && (isItsNode || found.volumes.length > 0) ? [{ ...found, changes }] : [];
     }),
   );
   const deleted = records

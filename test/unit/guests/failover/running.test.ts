@@ -1,6 +1,7 @@
 /** A failover starts the guests that were running. All of this begins with the defaults of `setup`. */
 
 import { expect, test } from "bun:test";
+import { diagnoseCluster } from "../../../../src/health/doctor.ts";
 import { RUNNING_STATE } from "../../../../src/model/records/running.ts";
 import { TESTS_STATE } from "../../../../src/model/records/scheduled-tests.ts";
 import { runAdvice } from "../../../sim/advice.ts";
@@ -137,3 +138,21 @@ test("without a record, the plan says that it does not know what was running", (
     expect(runningOn(sim, "pve2")).toEqual(["100"]);
     expect(sim.output.join(" ")).toContain("it is not known what was running: guest 101");
   }));
+
+test.each([false, true])("the failback with undo %p returns a VM running, and with its own setting", (undo) =>
+  simulate({}, async (sim) => {
+    await sim.addGuest("100", { replicas: ["pve2"] });
+    setOption(sim.node("pve1"), "100", "onboot", "0");
+    await sim.applySettings();
+    sim.write("100");
+    await sim.crash("pve1");
+    await sim.run("pve2", failover());
+    await sim.boot("pve1");
+    await sim.wait(600_000);
+    const { findings } = await sim.run("pve2", (cluster) => diagnoseCluster(cluster, 20_000));
+    expect(findings.map(({ id }) => id)).not.toContain("left-out");
+    await sim.run("pve2", failback({ undo, guests: ["100"] }));
+    expect(sim.runningOn("100")).toEqual(["pve1"]);
+    expect(configOn(sim.node("pve1"), "100").text).toContain("onboot: 0");
+  }),
+);

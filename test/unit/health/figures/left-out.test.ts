@@ -35,6 +35,12 @@ test("a bind mount is named with its path and size, which no report measures", (
     await statusOn(sim, "pve1");
     await sim.applySettings();
     expect(walks).toEqual([]);
+
+    const [before] = await guestsOf(sim);
+    sim.node("pve1").write("/srv/photos/two.jpg", "another picture");
+    sim.clock.leap(8 * 1_440);
+    await sim.applySettings();
+    expect((await guestsOf(sim))[0]?.leftOut).not.toEqual(before?.leftOut ?? []);
   }));
 
 test("the choice lets the plain failover start the guest, and outlasts it", () =>
@@ -102,6 +108,7 @@ test("a guest that is off is not counted among those that would start", () =>
   simulate({}, async (sim) => {
     for (const id of ["100", "101"]) await sim.addGuest(id, { replicas, running: id === "100" });
     for (const id of ["100", "101"]) setOption(sim.node("pve1"), id, "onboot", null);
+    expect((await guestsOf(sim))[0]).toMatchObject({ state: "by-name", level: "advice", wouldStart: false });
     await sim.applySettings();
     const { states, page } = await commonVerdict(sim);
     expect(states).toEqual({ 100: "protected", 101: "by-name" });
