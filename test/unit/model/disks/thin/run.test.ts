@@ -5,7 +5,7 @@ import { syncOnce } from "../../../../../src/model/disks/thin/run.ts";
 import { readSetup } from "../../../../../src/pve/guests/guest.ts";
 import { failEachCommand } from "../../../../sim/fail-each.ts";
 import { addBackupStorage, backUp } from "../../../../sim/programs/backups.ts";
-import { editConfig } from "../../../../sim/programs/guest-tasks.ts";
+import { beginBackupJob } from "../../../../sim/programs/guest-tasks.ts";
 import { slowLinks } from "../../../../sim/programs/zfs-streams.ts";
 import { killAtEachChange, type Simulator, simulate } from "../../../../sim/simulator.ts";
 import { createLv, fillThinPool, lvOn, removeLv, renameLv } from "../../../../sim/thin-pools.ts";
@@ -206,7 +206,7 @@ it("a sync that does not fit into the target is not sent, and the guest is not p
 
 it("a sync gives way to a backup, even to one that begins at the last moment", async (sim) => {
   await add(sim);
-  before(sim, /quiesce\.pl run/, () => editConfig(sim.node("pve1"), "100", { lock: "backup" }));
+  before(sim, /quiesce\.pl run/, () => beginBackupJob(sim.node("pve1"), "100"));
   expect([await sim.run("pve1", sync()), await sim.run("pve1", sync())]).toEqual(["busy", "busy"]);
   expectCurrent(sim);
 });
