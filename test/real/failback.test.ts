@@ -130,7 +130,8 @@ describeLab("guests fail back with either history", () => {
     await lab.sh("pve2", "pvesr run --id 100-0");
     expect(await checksumOf(lab, "pve1", SYSTEM)).toBe(latest);
 
-    for (const id of [100, 120]) await succeeds(lab, "pve1", `failover --unreplicated ${id} --delete`);
+    for (const id of [100, 120])
+      await succeeds(lab, "pve1", `failover --unreplicated ${id} --delete --with-snapshots late`);
 
     await lab.sh("pve2", "pvesr run --id 100-0");
     await lab.sh("pve1", "pvesr run --id 120-0");
