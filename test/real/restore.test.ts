@@ -176,7 +176,11 @@ describeLab("a VM with two disks and a container go back to their restore points
     const changed = new Set((await configs()).split("\n")).symmetricDifference(new Set(original.split("\n")));
     expect(new Set([...changed].map((line) => line.split(":")[0]))).toEqual(new Set(["vmgenid"]));
     for (const id of GUESTS)
-      await succeeds(lab, "pve1", `restore ${id} ${(await pointsOf(id, "saved"))[0]} --delete --with-snapshots one,two,three`);
+      await succeeds(
+        lab,
+        "pve1",
+        `restore ${id} ${(await pointsOf(id, "saved"))[0]} --delete --with-snapshots one,two,three`,
+      );
     await succeeds(lab, "pve2", "restore 120 scheduled --delete");
     expect(await pointsOf(120, "scheduled")).toEqual([]);
   });

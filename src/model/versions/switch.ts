@@ -56,9 +56,11 @@ async function exchange(cluster: Cluster, node: PveNode, guest: GuestSetup, chan
     change.kind === "restore"
       ? await wantedConfig(node, config, guest, change, present, readConfig)
       : withSlots(present, change.slots);
-  const wanted = keepsSnapshots(change)
-    ? await withAllSnapshots(readConfig, change, chosen, present)
-    : chosen;
+  // An undo brings back the snapshots that the replica lacked. The corrections remove those that leave with the present disks.
+  const wanted =
+    keepsSnapshots(change) || change.kind === "undo"
+      ? await withAllSnapshots(readConfig, change, chosen, present)
+      : chosen;
   const parsed = parseGuestConfig(wanted);
   await driver.exchange(cluster, change, parsed);
   const read = () => readReplicas(node, config.storages, [parsed]);

@@ -171,6 +171,17 @@ describe("the owner's snapshot on ZFS", () => {
     expect(records(sim)).toEqual([]);
   });
 
+  itOnZfs("is listed again when the failover is undone", async (sim) => {
+    const data = await failOverAfterSnapshot(sim, "local-zfs");
+    await sim.run("pve2", (cluster, ui) =>
+      failBack(cluster, { ...OPTIONS, guests: ["100"], undo: true }, ui),
+    );
+    expect(snapshotNames(configOf(sim))).toEqual(["before-upgrade"]);
+    await sim.run("pve1", restoring("before-upgrade"));
+    expect(dataOf(sim)).toEqual(data);
+    await sim.runJob("100-0");
+  });
+
   itOnZfs("is saved on every disk, although nothing has been written since the last sync", async (sim) => {
     await sim.addGuest("100", { replicas: ["pve2"], disks: ["local-zfs", "local-zfs"] });
     sim.write("100");
