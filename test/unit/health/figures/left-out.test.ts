@@ -2,6 +2,7 @@
 
 import { expect, test } from "bun:test";
 import { LEFT_OUT_STATE } from "../../../../src/model/records/left-out.ts";
+import { typeCommand } from "../../../released/command-line.ts";
 import { setOption } from "../../../sim/programs/guests.ts";
 import { type Simulator, simulate } from "../../../sim/simulator.ts";
 import { failback } from "../../guests/failback/simulated.ts";
@@ -113,4 +114,16 @@ test("a guest that is off is not counted among those that would start", () =>
     const { states, page } = await commonVerdict(sim);
     expect(states).toEqual({ 100: "protected", 101: "by-name" });
     expect(page).toMatchObject({ summary: { level: "good" }, outages: [{ guests: 2, starting: 1 }] });
+  }));
+
+test("only the advised command makes the choice, and --yes to anything else does not", () =>
+  withPhotos(async (sim) => {
+    for (const line of ["replicate 100 pve2 --yes", "replicate --leave-out 100 --dry-run"]) {
+      expect(await typeCommand(sim, "pve1", line)).toMatchObject({ exitCode: 0 });
+      expect(await stateOf(sim)).toBe("partial");
+    }
+    await typeCommand(sim, "pve1", "replicate --leave-out 100 --yes");
+    expect(await stateOf(sim)).toBe("protected");
+    await typeCommand(sim, "pve1", "replicate --leave-out --remove 100 --yes");
+    expect(await stateOf(sim)).toBe("partial");
   }));
