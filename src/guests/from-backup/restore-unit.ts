@@ -62,8 +62,8 @@ const SILENCE_MS = 10 * 60_000;
 const LONGEST_MS = 7 * 24 * 3_600_000;
 
 /**
- * Waits until the unit is no longer running, or until `isEnough`. Throws E_INTERRUPTED or E_RESTORE if it gives up, and
- * leaves the restore running then.
+ * Waits until the unit is no longer running, or until `isEnough`. Throws E_INTERRUPTED, E_MEMBER_UNREACHED or E_RESTORE if it
+ * gives up, and leaves the restore running then.
  */
 export async function followUnit(
   host: Reader,
@@ -84,10 +84,15 @@ export async function followUnit(
       });
     }
     if (clock.monotonic() - heardMs > SILENCE_MS || clock.monotonic() - beganMs > LONGEST_MS) {
-      throw new UserError("E_RESTORE", `gave up waiting for the restore of guest ${record.guest}`, {
-        likely: unit ? "it has been running for a week" : `${host.name} has not answered for 10 min`,
-        fix,
-      });
+      // The restore on a silent node may well succeed, so the failover's service has to look at it again.
+      throw new UserError(
+        unit ? "E_RESTORE" : "E_MEMBER_UNREACHED",
+        `gave up waiting for the restore of guest ${record.guest}`,
+        {
+          likely: unit ? "it has been running for a week" : `${host.name} has not answered for 10 min`,
+          fix,
+        },
+      );
     }
     onProgress(unit ? await readOutput(host, record, 1) : `${host.name} does not answer`);
     await clock.sleep(pauseMs);

@@ -8,6 +8,7 @@ import { killAtEachChange, type Simulator, simulate } from "../../../sim/simulat
 import { isShortRun } from "../../../slice.ts";
 import { backedUp, configOf, expectNoLeftovers, KINDS, LAYOUT, openDisks } from "./backed-up.ts";
 import {
+  before,
   disabledJobs,
   errorOf,
   expectOrder,
@@ -76,6 +77,22 @@ describe("the service", () => {
       expectNoLeftovers(sim);
     }),
   );
+
+  test("resumes a restore whose node was silent for a while", () =>
+    simulate(LAYOUT, async (sim) => {
+      const { saved } = await backedUp(sim);
+      await sim.crash("pve1");
+      let repair = () => {};
+      before(sim, /systemd-run.*restore/, () => {
+        repair = failing(sim, /systemctl show tailmox-restore-/, 255);
+      });
+      expect((await sim.run("pve2", failover())).left[0]?.why).toContain("has not answered for 10 min");
+      repair();
+      await sim.wait(180_000);
+      expect(openDisks(sim)).toEqual([saved]);
+      expect(sim.logged(/systemd-run.*restore/)).toHaveLength(1);
+      expectNoLeftovers(sim);
+    }));
 
   test("rewires the guests and starts them in boot order", () =>
     simulate({ sites: [["pve1"], ["pve2", "pve3"]] }, async (sim) => {
