@@ -7,6 +7,7 @@ import { startupOf } from "../../pve/guests/config.ts";
 import { byBootOrder } from "../../pve/guests/guest.ts";
 import { planMigrations } from "../migrate/migrate.ts";
 import { findMigrations, type Migration, type MigrationRequest } from "../migrate/plan.ts";
+import { clearStuckReplicas } from "../unreplicated/deleted/part.ts";
 import { type Returning, type Staying, stayingFor } from "./find.ts";
 
 export type MigrationOptions = Partial<
@@ -45,7 +46,11 @@ export async function planFailback(
     .flatMap((plan) => plan.moves)
     .map(({ migration: { guest, target, way, summary }, step }): Move => {
       const title = `${formatRoute({ guest, target: target.name })}: ${summary}`;
-      return { guest, target: target.name, way, step: { ...step, title } };
+      const move: Step["do"] = async (host, onProgress) => {
+        await clearStuckReplicas(cluster, { guest: guest.id, target: target.name });
+        return step.do(host, onProgress);
+      };
+      return { guest, target: target.name, way, step: { ...step, title, do: move } };
     })
     .sort((one, other) => byBootOrder(one.guest, other.guest));
   const syncing = plans

@@ -15,6 +15,7 @@ import { nameOf } from "../../model/records/failovers.ts";
 import { readOpenSwitches } from "../../model/records/switches.ts";
 import { readVersions } from "../../model/versions/list.ts";
 import { finishSwitch, gather, makeLive, prepareStart } from "../make-live.ts";
+import { clearStuckReplicas } from "../unreplicated/deleted/part.ts";
 import { type Returning, type Staying, stayingFor } from "./find.ts";
 import { type FailbackPlan, formatRoute, type MigrationOptions, type Move, planFailback } from "./plan.ts";
 import { verifyUndo } from "./undo-disks.ts";
@@ -85,6 +86,10 @@ function undoStep(
     title: migration?.title ?? `${formatRoute(undo)}: bring its replicas up to date`,
     usually: "usually 2 min",
     async do(here, onProgress) {
+      // The last step runs every job.
+      if (change.stage === "planned")
+        for (const job of await cluster.replication.jobs(change.guest))
+          await clearStuckReplicas(cluster, job);
       await gather(cluster, change, onProgress, limitMbit);
       const moved = migration ? [await migration.do(here, onProgress)] : [];
       await verifyUndo(cluster, change);

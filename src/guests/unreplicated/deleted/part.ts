@@ -8,10 +8,11 @@
  */
 
 import { isMasked } from "../../../host/mask.ts";
-import { commandFailed, runOrThrow } from "../../../host/run.ts";
+import { commandFailed, runOrThrow, waitFor } from "../../../host/run.ts";
 import { isActive } from "../../../host/unit.ts";
 import type { Cluster } from "../../../model/cluster.ts";
 import { driver } from "../../../model/disks/disks.ts";
+import { propertiesOf } from "../../../model/disks/properties.ts";
 import { stuckReplicas } from "../../../model/disks/unreplicated.ts";
 import type { Scope, Volume } from "../../../model/disks/volume.ts";
 import type { Part, PartStep } from "../../../model/parts/part.ts";
@@ -20,7 +21,7 @@ import { COMPARE_UNIT, PROTECT_UNIT } from "../../../model/records/protection.ts
 import { readSetup } from "../../../pve/guests/guest.ts";
 import { otherPoolsOf } from "../../../pve/guests/storage.ts";
 import type { PveNode } from "../../../pve/nodes.ts";
-import { findJob, isSameReplica } from "../../../pve/replication/jobs.ts";
+import { findJob, isSameReplica, type ReplicationJob } from "../../../pve/replication/jobs.ts";
 import {
   failedCopies,
   mayLackBase,
@@ -47,7 +48,7 @@ export const replacedDisksPart: Part = {
       if (config.homes.get(guest) !== node || !findJob(config, copy)?.isEnabled) continue;
       if (!(await cluster.isOnline(copy.target))) continue;
       const target = await cluster.node(copy.target);
-      if (!(await isActive(target, PROTECT_UNIT)) || (await isMasked(target, COMPARE_UNIT))) continue;
+      if (!(await canCompare(target))) continue;
       const scope = { guest, otherPools: otherPoolsOf(config, []) };
       const replicas = [...(await driver.volumesOf(target, scope)).values()];
       // A migration by hand takes no hold along, so the job deletes the origin of saved data here. The run that fails at
@@ -70,6 +71,36 @@ export const replacedDisksPart: Part = {
   },
 };
 
+const SET_ASIDE_MS = 3 * 60_000;
+
+/** For a command that is about to run a job, and cannot wait for the timer. If this does not help, the run says so. */
+export async function clearStuckReplicas(
+  cluster: Cluster,
+  replica: Pick<ReplicationJob, "guest" | "target">,
+): Promise<void> {
+  const { guest } = replica;
+  if (!(await hasSavedClone(cluster, guest))) return;
+  const config = await cluster.config();
+  const job = findJob(config, replica);
+  if (!job?.isEnabled || !propertiesOf(job.kind).hasProxmoxJobs) return;
+  const [setup, target] = await Promise.all([readSetup(config, guest), cluster.node(job.target)]);
+  if (setup.home === target.name) return;
+  // The command is going to take these holds, which are what keeps the job from deleting a replica.
+  await driver.keepBases(target, await readFailovers(cluster.here, guest));
+  const scope = { guest, otherPools: otherPoolsOf(config, []) };
+  const read = async () => [...(await driver.volumesOf(target, scope)).values()];
+  if (stuckReplicas(config, setup, await read()).length === 0 || !(await canCompare(target))) return;
+  await compareOn(cluster, target, scope, true).do();
+  await waitFor(SET_ASIDE_MS, 3_000, async () => {
+    const replicas = await read();
+    return stuckReplicas(config, setup, replicas).length === 0 && !replicas.some((one) => one.isProtected);
+  });
+}
+
+async function canCompare(target: PveNode): Promise<boolean> {
+  return (await isActive(target, PROTECT_UNIT)) && !(await isMasked(target, COMPARE_UNIT));
+}
+
 function sharesNothing(disks: ReadonlyMap<string, Volume>, replicas: readonly Volume[]): boolean {
   return replicas.some(({ name, snapshots }) =>
     disks.get(name)?.snapshots.every(({ guid }) => snapshots.every((one) => one.guid !== guid)),
@@ -82,7 +113,7 @@ async function hasSavedClone({ here }: Cluster, guest: string): Promise<boolean>
   return records.some(({ savedDisks }) => savedDisks.some(({ origin }) => origin));
 }
 
-function compareOn(cluster: Cluster, target: PveNode, scope: Scope, isStuck: boolean): PartStep {
+function compareOn(cluster: Cluster, target: PveNode, scope: Scope, isStuck: boolean) {
   const title = `compare guest ${scope.guest} with its replica on ${target.name}`;
   return {
     title,
