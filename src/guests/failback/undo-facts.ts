@@ -6,7 +6,12 @@ import { refuseFor } from "../../model/activity/rules.ts";
 import type { Cluster } from "../../model/cluster.ts";
 import { refusal } from "../../model/disks/driver.ts";
 import { ownVolumes } from "../../model/disks/names.ts";
-import { type AdjustmentRecord, isRecordOf, readAdjustments } from "../../model/records/adjustments.ts";
+import {
+  type AdjustmentRecord,
+  isRecordOf,
+  RECORDING_MS,
+  readAdjustments,
+} from "../../model/records/adjustments.ts";
 import { readFailovers } from "../../model/records/failover-file.ts";
 import { type FailoverRecord, isDisplaced, isOfOutage, nameOf } from "../../model/records/failovers.ts";
 import { readSavedConfig } from "../../model/records/saved-configs.ts";
@@ -83,9 +88,6 @@ export async function findUndo(
   ];
   return { change, remarks };
 }
-
-/** A failover records the guest's settings within this time. Saved data that is older is from an earlier failover. */
-const RECORDING_MS = 10 * 60_000;
 
 function findSource(
   returning: Returning,

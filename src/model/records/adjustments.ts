@@ -20,6 +20,9 @@ import { openState } from "./access.ts";
 
 export const ADJUSTMENTS_FILE = "/etc/pve/tailmox-adjustments.json";
 
+/** A failover records the guest's settings within this time. Saved data that is older is from an earlier failover. */
+export const RECORDING_MS = 10 * 60_000;
+
 const key = z.string().regex(/^[a-z][\w.-]*$/);
 
 const recordJson = z.object({

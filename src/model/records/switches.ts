@@ -39,7 +39,7 @@ const switchJson = z.object({
       from: line.optional(),
     }),
   ),
-  /** The settings with which an undo gives disks the slots that they had before the failover. */
+  /** The settings with which an undo or a restore gives disks the slots that they had before the failover. */
   slots: z.record(z.string().regex(/^[a-z]+\d*$/), line).optional(),
   /** What `tailmox restore` adds. */
   restore: z

@@ -13,6 +13,7 @@ import { refusal } from "../disks/driver.ts";
 import { readFailovers } from "../records/failover-file.ts";
 import { freeTime, nameOf } from "../records/failovers.ts";
 import type { DataSwitch, RestoreSwitch } from "../records/switches.ts";
+import { withFormerSlots } from "./former-slots.ts";
 import { asDiscarding, assertSwitchFits, besideAdvice } from "./switch-room.ts";
 import { readAdjustedKeys, untouchedKeys } from "./untouched.ts";
 import type { DiskVersion, VersionDisk, Versions } from "./version.ts";
@@ -80,12 +81,13 @@ export function lackingDisks(
 export async function planSwitch(
   cluster: Cluster,
   guest: GuestSetup,
-  point: DiskVersion,
+  listed: DiskVersion,
   found: Versions,
   mustStart: boolean,
   discards = false,
 ): Promise<PlannedSwitch<RestoreSwitch> & { readonly deletesPoints: boolean }> {
-  assertHasDriver(point);
+  assertHasDriver(listed);
+  const { point, slots } = await withFormerSlots(cluster.here, guest, listed);
   const then = settingsAt(point.text, point.section);
   // A disk that a failover has left behind returns with the failback, so its name must stay free.
   const leftBehind = (await readAdjustedKeys(cluster.here, guest, guest.home)).filter(
@@ -107,6 +109,7 @@ export async function planSwitch(
   const saving: RestoreSwitch = {
     ...draft,
     kind: "restore",
+    ...(slots && { slots }),
     of: guest.id,
     point: point.name,
     snapshot: point.snapshot,

@@ -109,7 +109,7 @@ async function wantedConfig(
 ) {
   const { snapshot: point, source } = change;
   const saved = source === undefined ? undefined : await readConfig(source);
-  if (saved === undefined && point === undefined) return present;
+  if (saved === undefined && point === undefined) return withSlots(present, change.slots);
   const now = { ...guest, ...parseGuestConfig(present) };
   const adjusted = await readAdjustedKeys(node, now, node.name);
   const at = (text: string, snapshot?: string) => {

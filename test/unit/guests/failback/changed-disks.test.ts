@@ -7,10 +7,10 @@ import { before, errorOf } from "../failover/on-simulator.ts";
 import { on } from "../failover/on-thin.ts";
 import { bringBack, configOf, failOverFrom } from "../migrate/failed-over.ts";
 import { editConfig } from "../migrate/simulated.ts";
-import { restoring } from "../restore/with-points.ts";
+import { pointsOf, restoring } from "../restore/with-points.ts";
 import { failback } from "./simulated.ts";
 
-/* `failback --undo` after the owner has changed the disks of a guest that was failed over. */
+/* `failback --undo`, and a restore of the saved changes, after the owner has changed the disks of a guest that was failed over. */
 
 const STORAGES = {
   ZFS: { layout: {}, own: "local-zfs", other: "local-lvm" },
@@ -147,3 +147,62 @@ after("ZFS", "it is no success while the guest boots from another disk", ADD, as
   bootFrom("scsi0");
   await expectUndone(sim, original, []);
 });
+
+test.each([
+  ["an undo", undo, []],
+  ["a failback", failback({ limitMbit: 100 }), []],
+  ["the failback of a stopped guest", failback({ limitMbit: 100 }), ["qm shutdown 100"]],
+])("on ZFS, %s works directly after a disk was deleted", (_, command, stop) =>
+  simulate({}, async (sim) => {
+    await sim.addGuest("100", { replicas: ["pve2", "pve3"], disks: ["local-zfs", "local-zfs"] });
+    const original = sim.write("100");
+    await failOverFrom(sim);
+    await bringBack(sim);
+    const since = sim.write("100");
+    const [home = ""] = sim.runningOn("100");
+    for (const line of [...stop, DETACH, DELETE]) await on(sim, home, line);
+    expect((await sim.run("pve3", command)).left).toEqual([]);
+    if (stop.length > 0) await on(sim, "pve1", "qm start 100");
+    expect(sim.runningOn("100")).toEqual(["pve1"]);
+    expect(attachedData(sim)).toEqual((command === undo ? original : since).slice(0, 1));
+    expect(sim.whereIs(original[1])).not.toEqual([]);
+  }),
+);
+
+async function restoreSaved(sim: Simulator) {
+  const point = (await pointsOf(sim)).find(({ kind }) => kind === "unreplicated");
+  return sim.run("pve2", restoring(point?.name));
+}
+
+for (const [what, commands] of Object.entries({ ...REPLACED, "a backup was restored": RESTORE })) {
+  after(
+    "ZFS",
+    `a restore of the saved data fills the former slots if ${what}`,
+    commands,
+    async (sim, original, since) => {
+      await restoreSaved(sim);
+      expect(attachedData(sim)).toEqual(original);
+      for (const write of since) expect(sim.whereIs(write)).not.toEqual([]);
+    },
+  );
+}
+
+after(
+  "ZFS",
+  "a restore after the failback works once the disk is attached",
+  REPLACED["a data disk was replaced"],
+  async (sim, original) => {
+    await sim.run("pve3", failback({ limitMbit: 100 }));
+    const fix = expect.stringContaining("attach each of these unused disks");
+    expect(await errorOf(restoreSaved(sim))).toMatchObject({ code: "E_RESTORE_POINT", fix });
+    for (const line of [
+      "qm shutdown 100",
+      DETACH,
+      "qm set 100 --scsi1 local-zfs:vm-100-disk-1",
+      "qm start 100",
+    ])
+      await on(sim, "pve1", line);
+    await restoreSaved(sim);
+    expect(attachedData(sim)).toEqual(original);
+  },
+);
