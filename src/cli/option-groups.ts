@@ -35,6 +35,7 @@ export const OPTION_GROUPS: Readonly<Record<string, Groups>> = {
   replicate: {
     [MAIN]: "--auto --all --rate --window --schedule",
     "Carry the initial sync on a disk": "--seed-to --seed-from",
+    "Data that stays at home": "--leave-out",
     "Stop replicating": "--remove --keep",
   },
   restore: {

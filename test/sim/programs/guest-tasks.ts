@@ -20,13 +20,17 @@ export function editConfig(node: SimNode, id: string, changes: Record<string, st
   writeConfig(node, path, withSettings(text, new Map(Object.entries(changes))));
 }
 
-/** A backup job works on the guest until the result is called. */
-export function beginBackupJob(node: SimNode, id: string): () => void {
-  const line = `${upidOf(node, "vzdump", "", node.world.seconds)} 0\n`;
+/** A backup job works on the guest until the result is called. Its task has no VMID. */
+export const beginBackupJob = (node: SimNode, id: string) => lockByTask(node, id, "backup", "vzdump", "");
+
+/** A task of this type holds a lock of the guest until the result is called. */
+export function lockByTask(node: SimNode, id: string, lock: string, type: string, taskId = id): () => void {
+  const line = `${upidOf(node, type, taskId, node.world.seconds)} 0\n`;
   node.write(ACTIVE_TASKS, line + (node.read(ACTIVE_TASKS) ?? ""));
-  editConfig(node, id, { lock: "backup" });
+  editConfig(node, id, { lock });
   return () => {
-    editConfig(node, id, { lock: undefined });
+    // A failover may have taken the guest meanwhile.
+    editConfig(node.world.node(node.db.guests.get(id)?.node ?? node.name), id, { lock: undefined });
     node.write(ACTIVE_TASKS, node.read(ACTIVE_TASKS)?.replace(line, ""));
   };
 }

@@ -4,7 +4,7 @@ import type { Activity } from "../../../../src/model/activity/activity.ts";
 import { HOLDS_STATE } from "../../../../src/model/records/holds.ts";
 import { RESTORING_STATE } from "../../../../src/model/records/switches.ts";
 import { UPGRADE_RECORD } from "../../../../src/model/records/upgrade.ts";
-import { editConfig } from "../../../sim/programs/guest-tasks.ts";
+import { beginBackupJob, editConfig, lockByTask } from "../../../sim/programs/guest-tasks.ts";
 import { ACTIVE_TASKS } from "../../../sim/programs/guests.ts";
 import type { Simulator } from "../../../sim/simulator.ts";
 import { failback } from "../../guests/failback/simulated.ts";
@@ -71,8 +71,8 @@ export const SCENES: Record<Activity["kind"], Scene> = {
   "in a task": withFile(ACTIVE_TASKS, "UPID:pve2:00000001:00000001:6B000000:qmtemplate:100:root@pam: 0\n"),
   hibernated: withLock("suspended"),
   rewriting: withLock("rollback"),
-  snapshotting: withLock("snapshot"),
-  locked: withLock("backup"),
+  snapshotting: { begin: async (sim) => lockByTask(homeOf(sim), "100", "snapshot", "qmsnapshot") },
+  locked: { begin: async (sim) => beginBackupJob(homeOf(sim), "100") },
   incomplete: withLock("create"),
 };
 
