@@ -7,7 +7,7 @@ export { applyShaping } from "./bandwidth/plan.ts";
 export { measureRates } from "./bandwidth/rates.ts";
 export { isShaped } from "./bandwidth/shaper.ts";
 export { isShapingOn, switchShaping } from "./bandwidth/switch.ts";
-export { readRouteWarnings } from "./check/checks.ts";
+export { PAUSE_TRANSFERS, readRouteWarnings } from "./check/checks.ts";
 export { preflight, type Reach } from "./check/probe.ts";
 export { formatFinding, outcomeOf, preflightError, showOutcome } from "./check/report.ts";
 export { type AskedPeer, askingFrom, askPeers, claimOf } from "./discovery/ask.ts";

@@ -1,7 +1,7 @@
 import { CHECK_TIME_SERVICE, type ClockSkew } from "../../host/clock-skew.ts";
 import type { Reader, TcpAnswer } from "../../host/host.ts";
 import { type Lan, readLans } from "../../host/network.ts";
-import type { Echoes, PacketSizes } from "../../host/ping.ts";
+import { type Echoes, type PacketSizes, rttFigures } from "../../host/ping.ts";
 import { coveredLanFix, coveredLans, type Routing, readRouting } from "../../model/access/subnet-routes.ts";
 import type { Finding, Obstacle } from "../../model/peers.ts";
 import type { Path, Prefs, TailnetStatus } from "../../tailnet/cli/tailnet.ts";
@@ -48,6 +48,25 @@ export function icmpObstacles({ sent, rttMs, refusal }: Echoes): Obstacle[] {
       fix: "measure the packet loss of each link: tailmox latency --duration 60s",
     },
   ];
+}
+
+/** Even a geostationary satellite is faster, so packets that take this long have waited in a queue. */
+const SATURATED_MS = 1_000;
+
+export const PAUSE_TRANSFERS =
+  "pause large uploads and downloads at both sites, or turn on the router's queue management (SQM or QoS)";
+
+/** On a saturated link the other tests run out of time, so their failures say nothing about firewalls or the MTU. */
+export function saturation({ rttMs }: Echoes): Obstacle | undefined {
+  const median = rttFigures(rttMs)?.median ?? 0;
+  if (median <= SATURATED_MS) return undefined;
+  return {
+    check: "delay",
+    code: "E_PEER_UNREACHABLE",
+    what: `replies take ${(median / 1000).toFixed(1)} s, which is too long to test the ports`,
+    likely: "the internet connection of one of the two hosts is saturated, and its router queues the packets",
+    fix: `${PAUSE_TRANSFERS}; then try again`,
+  };
 }
 
 /** That firewall drops pings even from the set "management" (docs/dev/facts/proxmox.md#the-nftables-firewall). */
@@ -124,10 +143,15 @@ const LIKELY = "a network between the hosts has an MTU below 1360, and its route
 
 /**
  * If tokens get through but the data of /etc/pve does not, the cluster is quorate and hangs
- * (docs/dev/facts/corosync.md#mtu).
+ * (docs/dev/facts/corosync.md#mtu). A join also needs SSH, which hangs if packets of the tunnel's full size vanish.
  */
-export function mtuObstacles({ largest, ownMtu }: PacketSizes, pingsPass: boolean): Obstacle[] {
-  if (!pingsPass || (largest !== undefined && largest >= ENOUGH)) return [];
+export function mtuObstacles(
+  { largest, ownMtu }: PacketSizes,
+  pingsPass: boolean,
+  isNode = false,
+): Obstacle[] {
+  const needed = isNode || ownMtu !== undefined ? ENOUGH : WHOLE;
+  if (!pingsPass || (largest !== undefined && largest >= needed)) return [];
   const own = ownMtu !== undefined && ownMtu < ENOUGH;
   return [
     {
@@ -135,7 +159,7 @@ export function mtuObstacles({ largest, ownMtu }: PacketSizes, pingsPass: boolea
       code: "E_MTU",
       what: own
         ? `packets of ${ENOUGH} bytes cannot leave this host: tailscale0 has an MTU of ${ownMtu}`
-        : `packets of ${ENOUGH} bytes ${largest === undefined ? "and smaller are" : "are"} dropped between the hosts`,
+        : `packets of ${needed} bytes ${largest === undefined ? "and smaller are" : "are"} dropped between the hosts`,
       likely: own ? "TS_DEBUG_MTU is set in /etc/default/tailscaled" : LIKELY,
       fix: own
         ? "remove that setting on this host, then run systemctl restart tailscaled"
@@ -153,7 +177,7 @@ export function mtuWarnings({ largest, ownMtu }: PacketSizes): Finding[] {
       check: "mtu",
       what: `packets of ${WHOLE} bytes ${why}; packets of ${largest} bytes get through`,
       likely: ownMtu === undefined ? LIKELY : "TS_DEBUG_MTU is set in /etc/default/tailscaled",
-      fix: `after the join, run tailmox tune on any node; it sets knet_mtu to ${ENOUGH}`,
+      fix: `run tailmox tune on any cluster node; it sets knet_mtu to ${ENOUGH}`,
     },
   ];
 }
@@ -233,7 +257,7 @@ export function noPong(name: string): Obstacle {
     code: "E_PEER_UNREACHABLE",
     check: "online",
     what: `no reply to ${WAKING_PINGS} Tailscale pings`,
-    likely: "the host has just gone offline, and the control server has not noticed yet",
+    likely: "the host has just gone offline, or a saturated connection delays its replies by more than 2 s",
     fix: `on this host: tailscale ping ${name}; on ${name}: tailscale netcheck`,
   };
 }

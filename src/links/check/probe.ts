@@ -35,6 +35,7 @@ import {
   noPong,
   offline,
   pathWarnings,
+  saturation,
   tcpObstacles,
   versionWarnings,
   WAKING_PINGS,
@@ -237,19 +238,21 @@ export function judge(probe: ProbeResult, { tag, peer, others, ownPve }: Against
   const { echoes, ports, packets, udp, path, clock, pve, knet } = probe;
   const tcpFine = NEEDED_PORTS.every((port) => ports.get(port)?.kind === "open");
   const pingsRefused = echoes.rttMs.length === 0 && echoes.refusal !== undefined;
+  const tooSmall = mtuObstacles(packets, echoes.rttMs.length > 0, knet !== undefined);
+  const failed = [
+    ...icmpObstacles(echoes),
+    ...tcpObstacles(ports, pingsRefused),
+    ...udpObstacles(udp, { tcpFine, pingsRefused, tag }),
+    ...tooSmall,
+  ];
+  const cause = failed.length > 0 && saturation(echoes);
   return {
-    obstacles: [
-      ...icmpObstacles(echoes),
-      ...tcpObstacles(ports, pingsRefused),
-      ...udpObstacles(udp, { tcpFine, pingsRefused, tag }),
-      ...mtuObstacles(packets, echoes.rttMs.length > 0),
-      ...nameObstacles(peer, others),
-    ],
+    obstacles: [...(cause ? [cause] : failed), ...nameObstacles(peer, others)],
     unproven: udpUnproven(udp),
     warnings: [
       ...pathWarnings(peer.name, path),
       ...icmpWarnings(echoes),
-      ...mtuWarnings(packets),
+      ...(tooSmall.length > 0 ? [] : mtuWarnings(packets)),
       ...linkWarnings(knet),
       ...clockWarnings(clock),
       ...versionWarnings(ownPve, pve),

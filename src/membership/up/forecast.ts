@@ -11,6 +11,7 @@ import {
   type Mesh,
   matrixFile,
   measuredLink,
+  PAUSE_TRANSFERS,
   parseLatencyMatrix,
   parseSettingsFile,
   probeFrom,
@@ -280,7 +281,8 @@ export function assertNotRed(
   if (acceptRisks.includes("forecast-red")) return;
   throw new UserError("E_RISK", "the forecast is red: the cluster would be unreliable with this host in it", {
     likely: forecast.verdict.reasons.map(({ text }) => text).join("; "),
-    fix: redFix(forecast),
+    // Twenty pings cannot tell a distant host from a full queue.
+    fix: `if a connection is saturated, ${PAUSE_TRANSFERS}, and try again. Otherwise, ${redFix(forecast)}`,
   });
 }
 

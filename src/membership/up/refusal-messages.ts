@@ -173,6 +173,13 @@ function qdeviceUnfit(cluster: ClusterStatus, node: string | undefined): UserErr
 }
 
 function unknown(peers: readonly Peer[]): UserError {
+  // No password helps if the link itself makes a login hang.
+  const hindered = peers.map((peer) => ({
+    ...peer,
+    obstacles: peer.obstacles.filter(({ check }) => check === "mtu" || check === "delay"),
+  }));
+  if (hindered.length > 0 && hindered.every(({ obstacles }) => obstacles.length > 0))
+    return unreachable(hindered);
   const names = peers.map(({ name }) => name).join(", ");
   const tried = peers.flatMap(({ address, verdict }) =>
     verdict.kind === "unknown"

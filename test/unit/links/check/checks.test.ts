@@ -81,9 +81,10 @@ describe("packets", () => {
     ownMtu,
   });
 
-  test("of 1200 bytes pass with a warning, and a smaller MTU is refused", () => {
+  test("of 1200 bytes pass between nodes with a warning, but a join needs the full size", () => {
     expect([mtuObstacles(sizes(1280), true), mtuWarnings(sizes(1280))]).toEqual([[], []]);
-    expect(mtuObstacles(sizes(1200), true)).toEqual([]);
+    expect([mtuObstacles(sizes(1200), true, true), mtuObstacles(sizes(1200, 1200), true)]).toEqual([[], []]);
+    expect(mtuObstacles(sizes(1200), true)).toMatchObject([{ code: "E_MTU" }]);
     expect(mtuWarnings(sizes(1200))[0]?.fix).toContain("knet_mtu to 1200");
     expect(mtuObstacles(sizes(576), true)).toMatchObject([{ code: "E_MTU" }]);
   });

@@ -2,7 +2,7 @@ import { describe, expect, test } from "bun:test";
 import { closedGate } from "../../../../src/host/gate.ts";
 import { openHost } from "../../../../src/host/host.ts";
 import { noJournal } from "../../../../src/host/log.ts";
-import { type Prober, tryPeer } from "../../../../src/links/check/probe.ts";
+import { judge, type Prober, tryPeer } from "../../../../src/links/check/probe.ts";
 import type { Echo } from "../../../../src/links/discovery/beacon-client.ts";
 import { fakeHost } from "../../fake-host.ts";
 
@@ -71,4 +71,20 @@ describe("UDP to a peer on which no tailmox answers", () => {
     expect(sights.udp).toEqual({ kind: "lost", how: "silence" });
     expect(ran).not.toContain("echo by shell");
   });
+});
+
+test.each([
+  [1800, "saturated"],
+  [700, "firewall"],
+])("if the UDP test fails at an RTT of %p ms, the likely cause names: %s", async (ms, cause) => {
+  const { sights } = await tried(PONG, { online: true });
+  const probe = {
+    ...sights,
+    echoes: { sent: 20, rttMs: Array(20).fill(ms) },
+    packets: { largest: 1280, ownMtu: undefined },
+    ports: new Map([22, 8006].map((port) => [port, { kind: "open", ms } as const])),
+    udp: { kind: "lost", how: "way back" } as const,
+  };
+  const against = { tag: "tag:tailmox", peer: { ...PEER, node: "pve2" }, others: [], ownPve: "9.1.2" };
+  expect(judge(probe, against).obstacles).toMatchObject([{ likely: expect.stringContaining(cause) }]);
 });

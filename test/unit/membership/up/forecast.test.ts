@@ -182,7 +182,7 @@ describe("a join that is forecast red", () => {
       message: expect.stringContaining("red"),
       likely: expect.stringContaining("membership changes"),
       fix: expect.stringMatching(
-        /^run tailmox tune on a cluster node first, .* (green|amber); .*--accept-risk forecast-red$/,
+        /^if a connection is saturated, .*Otherwise, run tailmox tune on a cluster node first, .* (green|amber); .*--accept-risk forecast-red$/,
       ),
     });
   });

@@ -3,6 +3,7 @@ import { completeMemberships } from "../../../../src/links/discovery/claims.ts";
 import { refusalError } from "../../../../src/membership/up/refusal-messages.ts";
 import { decide } from "../../../../src/membership/up/rules.ts";
 import { cluster, here, member, own, pair, peer, SILENT, unknown } from "../../pve/facts.ts";
+import { OPTIONS } from "./options.ts";
 
 describe("joining", () => {
   test("goes through the nearest node that this host can log in to", () => {
@@ -19,6 +20,15 @@ describe("joining", () => {
       peer("pve2", "100.64.0.2", unknown, { answered: false, shell: false }),
     ]);
     expect(decide(here, peers, {})).toMatchObject({ kind: "join", through: { name: "pve1" } });
+  });
+
+  test("names the MTU, and no password, if that is why a peer cannot be queried", () => {
+    const obstacles = [
+      { check: "mtu", code: "E_MTU", what: "dropped", likely: "", fix: "raise it" } as const,
+    ];
+    const decision = decide(here, [peer("pve1", "100.64.0.1", unknown, { obstacles })], { join: "pve1" });
+    const error = decision.kind === "refused" && refusalError(decision, OPTIONS);
+    expect(error).toMatchObject({ code: "E_MTU", fix: "raise it" });
   });
 
   test("is not prevented by an unknown host outside the cluster", () => {
