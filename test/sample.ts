@@ -55,6 +55,7 @@ const SECONDS: Readonly<Record<string, number>> = {
   "scenarios/guest-network-late": 320,
   "scenarios/hanging-pve": 540,
   "scenarios/heartbeat": 500,
+  "scenarios/home-links": 2300,
   "scenarios/join-again": 200,
   "scenarios/join-guard": 490,
   "scenarios/join-storages": 90,
