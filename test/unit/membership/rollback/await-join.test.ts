@@ -1,8 +1,8 @@
 import { describe, expect, test } from "bun:test";
 import type { Joins } from "../../../sim/programs/join.ts";
-import { type Simulator, simulate } from "../../../sim/simulator.ts";
+import { killAtEachChange, type Simulator, simulate } from "../../../sim/simulator.ts";
 import { runScript } from "../../scripts/sandbox.ts";
-import { before, codeOf, expectCluster, prepareHosts, runUp, skipForecast } from "../up/simulated.ts";
+import { before, codeOf, expectCluster, prepareHosts, runUp, skipForecast, upWork } from "../up/simulated.ts";
 
 const CERTIFICATE = "etc/pve/nodes/pve2/pve-ssl.pem";
 const UNIT = "etc/systemd/system/tailmox-await-join.service";
@@ -114,3 +114,16 @@ describe("a single node has its quorum back, and the next run joins it,", () => 
     }),
   );
 });
+
+test("wherever a hanging join is killed, both hosts become writable by themselves", async () => {
+  const kills = await killAtEachChange({ nodes: 1, standalone: 1 }, async (sim, interrupted) => {
+    skipForecast(sim);
+    prepareHosts(sim).isCorosyncBlocked = true;
+    const work = upWork(sim, { join: "pve1", joinTimeoutMs: 10_000 });
+    await interrupted("pve2", (cluster, ui) => codeOf(work(cluster, ui)));
+    await sim.wait(100_000);
+    expect(sim.nodes.map(({ canWrite }) => canWrite)).toEqual([true, true]);
+    expect(sim.node("pve1").db.nodeNames).toEqual(["pve1"]);
+  });
+  expect(kills).toBeGreaterThan(50);
+}, 280_000);
