@@ -137,7 +137,8 @@ export class BootInvariants {
     for (const id of this.ids) {
       if (!isKnownElsewhere(node, id)) movedSinceMs.delete(id);
       else if (!movedSinceMs.has(id)) movedSinceMs.set(id, nowMs);
-      if (node.remember(bootState).hasGivenUp && off.has(id)) this.invariants.skippedAtBoot.add(id);
+      const { hasGivenUp, migrating } = node.remember(bootState);
+      if ((hasGivenUp && off.has(id)) || migrating.has(id)) this.invariants.skippedAtBoot.add(id);
       if (!off.has(id)) continue;
       if (node.running.has(id) || !hasDisks(node, id)) off.delete(id);
       else this.watchStopped(node, id);

@@ -1,7 +1,9 @@
 import { PLANNED_ABSENCE_STATE } from "../../../src/model/records/planned-absence.ts";
 import { Routine } from "../days.ts";
+import { backUp, backupsOf } from "../programs/backups.ts";
 import { allJobsOf } from "../programs/replication.ts";
 import type { SimNode } from "../world.ts";
+import { hasDisks } from "./invariants.ts";
 import type { Played } from "./play.ts";
 import type { Setup } from "./setup.ts";
 
@@ -41,10 +43,10 @@ export class Silence {
   async assertQuiet({ outcomes }: Played, isHealthy: () => Promise<boolean>): Promise<void> {
     const { sim } = this.setup;
     const { monitors } = this.routine;
-    await this.routine.passDays(0.5);
+    await this.routine.passDays(0.5, () => this.backUpAgain());
     if (!sim.nodes.some(isMember) || !(await isHealthy())) return;
     const known = monitors.sent.length;
-    await this.routine.passDays(9, undefined, 2 * PERIOD_MINUTES);
+    await this.routine.passDays(9, () => this.backUpAgain(), 2 * PERIOD_MINUTES);
     const sent = monitors.sent.slice(known);
     const other = sent.find(({ kind }) => kind !== "weekly");
     if (other) throw new Error(`a healthy cluster has sent a message:\n${other.title}\n${other.text}`);
@@ -61,6 +63,15 @@ export class Silence {
     )
       throw new Error(`the weekly report has come twice: from ${first.node} and ${second.node}`);
     outcomes.push({ what: QUIET, end: "completed" });
+  }
+
+  /** The owner's own backups go on, because a cluster in which they have ended is not healthy. */
+  private backUpAgain(): void {
+    const { sim, ids } = this.setup;
+    for (const id of ids) {
+      const owner = this.ownerOf(id);
+      if (backupsOf(sim, id).length > 0 && owner?.isOn && hasDisks(owner, id)) backUp(sim, id, owner);
+    }
   }
 
   private ownerOf(id: string): SimNode | undefined {

@@ -72,8 +72,8 @@ function diskLines(node: SimNode, config: string) {
 }
 
 /** Adds a backup to the vault. */
-export function backUp(sim: World, id: string): void {
-  const node = sim.node(sim.nodes.find(({ isOn }) => isOn)?.db.guests.get(id)?.node ?? "");
+export function backUp(sim: World, id: string, on?: SimNode): void {
+  const node = on ?? sim.node(sim.nodes.find(({ isOn }) => isOn)?.db.guests.get(id)?.node ?? "");
   const content = contentOf(node, id);
   node.write(
     `/var/log/vzdump/qemu-${id}.log`,

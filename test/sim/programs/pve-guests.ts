@@ -1,7 +1,7 @@
 import { PERIODS } from "../../../src/model/splits/periods.ts";
 import { Exit, type Program, type SimNode } from "../world.ts";
-import { isManaged, setOption, startGuest } from "./guests.ts";
-import { ignoreExit } from "./replication.ts";
+import { isManaged, migrations, setOption, startGuest } from "./guests.ts";
+import { ignoreExit, isLocked } from "./replication.ts";
 import { isHeldBack, isMasked, show, unitsWith } from "./systemd.ts";
 
 /* pve-guests.service waits for quorum, and then starts the guests that have "Start at boot" and are not managed by HA. */
@@ -18,6 +18,8 @@ export const bootState = () => ({
   mustStartGuests: false,
   /** It has lost quorum between two guests, and does not try again. */
   hasGivenUp: false,
+  /** The stopped guests that `qm migrate` was moving when their turn came. */
+  migrating: new Set<string>(),
   left: undefined as Start[] | undefined,
   nextMs: 0,
 });
@@ -95,6 +97,7 @@ export function tick(node: SimNode): void {
       state.nextMs = clock.monotonic() + next.upMs;
     } catch (error) {
       ignoreExit(error);
+      if (isLocked(node, next.id) && node.remember(migrations).has(next.id)) state.migrating.add(next.id);
     }
   }
 }

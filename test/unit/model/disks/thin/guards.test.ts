@@ -413,9 +413,9 @@ it("points give way to a sync only until it fits, even if their gain could not b
   await add(sim);
   for (const time of ["0100", "0200", "0300"]) await takePoint(sim, time).then(() => sim.wait(1_000));
   const node = sim.node("pve1");
-  // The volumes of one point take just enough of the metadata.
+  // The volumes of one point take just enough of the metadata, of which LVM reserves a quarter at this size.
   Object.assign(thinPoolOn(node), { metadataBytes: 2 ** 22 });
-  fillThinPool(node, { metadata: 0.902 });
+  fillThinPool(node, { metadata: 0.902 * 0.75 });
   const needs = [{ dataset: "lvmthin:local-lvm/vm-100-disk-0", bytes: 1 }];
   await sim.run("pve1", ({ here }) => makeRoom(here, needs, { purpose: "sync" }));
   expect(pointsOn(sim, "pve1")).toEqual(["0200", "0300"]);
