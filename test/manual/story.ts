@@ -14,29 +14,37 @@ import { busyBoxIn } from "../real/writing-guests.ts";
 import { untilSaved } from "../scenarios/failovers.ts";
 import type { Fixture } from "../scenarios/fixture.ts";
 import { until, untilWritable } from "../scenarios/lan-site.ts";
+import { AT_HOME, AT_PARENTS, expectBelongings, runBackupJobs, STARTED_BY_HAND } from "./belongings.ts";
 import { runOnTerminal } from "./terminal.ts";
 
 /** The lab's name for the host that shows this name in its prompt, once the join has renamed the second. */
 export const HOST_OF_PROMPT: Readonly<Record<string, string>> = { pve: "first", pve2: "second" };
 
-/** Starts the container 100, with a static address on the LAN of its site, and a file of so many megabytes. */
-export function container(name: string, lan: string, megabytes = 20): string {
-  const boot = `ip link set eth0 up; ip address add ${lan}.50/24 dev eth0; ip route add default via ${lan}.1`;
+/** Starts a container with a file of so many megabytes. Guest 100 has the address .50 on the LAN of its site, and so on. */
+export function container(name: string, lan: string, megabytes = 20, id = 100): string {
+  const address = `${lan}.${id - 50}/24`;
+  const boot = `ip link set eth0 up; ip address add ${address} dev eth0; ip route add default via ${lan}.1`;
   return `${busyBoxIn("/tmp/template")}
-mkdir srv; ln -sf /bin/busybox sbin/init
+mkdir -p srv; ln -sf /bin/busybox sbin/init
 echo ::sysinit:/etc/boot >etc/inittab
 ${scriptFile("etc/boot", boot)}
 tar czf /tmp/template.tar.gz .
-pct create 100 /tmp/template.tar.gz --hostname ${name} --ostype unmanaged --arch amd64 --memory 64 --onboot 1 \\
-  --rootfs local-lvm:${Math.ceil(megabytes / 80) / 8} --net0 name=eth0,bridge=vmbr0,ip=${lan}.50/24,gw=${lan}.1
-echo 'lxc.signal.halt: SIGUSR2' >>/etc/pve/lxc/100.conf
-pct start 100
-lxc-attach 100 -- /bin/sh -c '/bin/head -c ${megabytes}000000 /dev/urandom >/srv/photos.tar; /bin/sync'`;
+pct create ${id} /tmp/template.tar.gz --hostname ${name} --ostype unmanaged --arch amd64 --memory 64 --onboot 1 \\
+  --rootfs local-lvm:${Math.ceil(megabytes / 80) / 8} --net0 name=eth0,bridge=vmbr0,ip=${address},gw=${lan}.1
+echo 'lxc.signal.halt: SIGUSR2' >>/etc/pve/lxc/${id}.conf
+pct start ${id}
+lxc-attach ${id} -- /bin/sh -c '/bin/head -c ${megabytes}000000 /dev/urandom >/srv/photos.tar; /bin/sync'`;
 }
 
-/** Boots two default installations on the real programs. Each has the hostname pve, a guest 100 and an uplink of 20 Mbit/s. */
+/** Boots two default installations on the real programs. Each has the hostname pve, a guest 100 and a slow uplink. */
 export async function bootStory(name: string, roots: readonly string[] = []): Promise<DefaultHosts> {
-  const guests = { first: container("files", "192.168.1"), second: container("music", "192.168.2") };
+  const guests = {
+    first: `${container("files", "192.168.1")}
+${container("wiki", "192.168.1", 1, STARTED_BY_HAND)}
+pct set ${STARTED_BY_HAND} --delete onboot
+${AT_HOME}`,
+    second: `${container("music", "192.168.2")}\n${AT_PARENTS}`,
+  };
   const hosts = await prepareDefaultHosts(name, roots, guests);
   const { plan, host, sh } = hosts.lab;
   await limitUplinks(hosts.lab);
@@ -47,8 +55,9 @@ export async function bootStory(name: string, roots: readonly string[] = []): Pr
   return hosts;
 }
 
+/** The router's queue is smaller than corosync's largest message. */
 const limitUplinks = ({ plan }: Fixture) =>
-  setLink(plan, "router-home", "router-parents", { rateMbit: 20, queueBytes: 200_000 });
+  setLink(plan, "router-home", "router-parents", { rateMbit: 6, queueBytes: 30_000 });
 
 /** The lab's stand-in for the hosted service approves no routes, so the laptop cannot follow this one. */
 const untilAdvertised = (lab: Fixture) =>
@@ -83,6 +92,21 @@ export const ACTIONS: Readonly<Record<string, (hosts: DefaultHosts) => Promise<u
     expect(screen.join("\n")).toMatch(/guest-network +done +enabled for 2 LANs/);
   },
 
+  async "each node writes 1 MB to /etc/pve, and the other reads it"({ lab }) {
+    for (const [writer, reader] of [HOSTS, ["second", "first"]] as const) {
+      const file = `/etc/pve/large-${writer}`;
+      const write = `set -o pipefail; head -c 1000000 /dev/urandom | tee ${file} | sha256sum`;
+      const sum = await lab.sh(writer, write);
+      await until(lab, reader, `sha256sum <${file} | grep -q ${sum.slice(0, 64)}`);
+      await lab.sh(writer, `rm ${file}`);
+    }
+  },
+
+  async "the backup jobs run on both nodes"({ lab }) {
+    await runBackupJobs(lab, HOSTS);
+    await lab.sh("first", "pvesm list local | grep -q vzdump-lxc-100-");
+  },
+
   async "guest 100 writes a file, and pve loses power"({ lab }) {
     await inGuest(lab, "first", "echo 1001 >/srv/orders.csv; sync");
     await crashHost(lab.plan, lab.host("first"));
@@ -91,12 +115,25 @@ export const ACTIONS: Readonly<Record<string, (hosts: DefaultHosts) => Promise<u
 
   async "guest 100 writes a file, and runs again after pve2 has rebooted"({ lab }) {
     await untilAdvertised(lab);
+    expect(await lab.sh("second", `pct status ${STARTED_BY_HAND}`)).toContain("running");
     await inGuest(lab, "second", "echo 1002 >/srv/outage.txt; sync");
     await shutdownHost(lab.plan, lab.host("second"), 600_000);
     await bootHost(lab.plan, lab.host("second"));
-    for (const guest of [100, 101]) await until(lab, "second", `pct status ${guest} | grep -q running`);
+    for (const guest of [100, 101, STARTED_BY_HAND])
+      await until(lab, "second", `pct status ${guest} | grep -q running`);
     await untilWritable(lab, ["second"], 1);
     await untilAdvertised(lab);
+  },
+
+  async "pve2 gets the backup job that doctor suggests, and runs it"({ lab }) {
+    const findings = await lab.sh("second", "tailmox doctor --json; true");
+    const [fix = ""] = /pvesh create \/cluster\/backup [^"\\]+/.exec(findings) ?? [];
+    // It keeps one archive of VMID 100, which the second host's old archives have too.
+    expect(fix).toMatch(/--vmid 100,.*--prune-backups keep-last=1/);
+    await lab.sh("second", fix);
+    await runBackupJobs(lab, ["second"]);
+    await lab.sh("second", "grep -q 'Finished Backup of VM 100' /var/log/vzdump/lxc-100.log");
+    await lab.sh("second", "grep -q 'CT Name: files' /var/log/vzdump/lxc-100.log");
   },
 
   async "pve boots two minutes before its router, does not start guest 100, and saves its changes"({ lab }) {
@@ -116,6 +153,8 @@ export const ACTIONS: Readonly<Record<string, (hosts: DefaultHosts) => Promise<u
     expect(await inGuest(lab, "first", "cat /srv/outage.txt")).toContain("1002");
     expect(await lab.sh("second", "lxc-ls --running")).not.toContain("100");
   },
+
+  "the owner still has the running guest, the snapshot and the archives": ({ lab }) => expectBelongings(lab),
 
   async "guest 100 gets the snapshot before-update, and loses a file"({ lab }) {
     // A sync may hold the guest's lock for a moment.

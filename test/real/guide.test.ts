@@ -4,7 +4,7 @@ import { bootStory } from "../manual/story.ts";
 import { followPage, pagesInOrder } from "../manual/walk.ts";
 import type { DefaultHosts } from "./default-hosts.ts";
 
-/** The walk of `npm run docs:output`, which here writes nothing. The actions of test/manual/story.ts check the guests and their files. */
+/** The walk of `npm run docs:output`, which here writes nothing. The actions of test/manual/story.ts check the guests, their files, snapshots and archives. */
 describeLab("the guide, followed literally on two default hosts", () => {
   let hosts: DefaultHosts;
 
