@@ -267,14 +267,16 @@ export function complete({ replicas: all, facts, tasks }: Survey, placed: Placed
     ({ key, section }) => !absent.some((one) => one.key === key && one.section === section),
   );
   const copiedMs = source.kind === "replica" ? source.syncedMs : undefined;
+  const leavesSnapshots =
+    corrections.snapshots.length > 0 && !propertiesOn(guest.pools).replicatesOwnSnapshots;
   const remarks = [
     ...placed.remarks,
     ...(source.kind === "replica" && source.isUneven
       ? ["if possible, its disks go back to one time, and what arrived later is saved"]
       : []),
-    ...formatCorrections(corrections),
-    ...(corrections.snapshots.length > 0 && !propertiesOn(guest.pools).replicatesOwnSnapshots
-      ? [`its snapshots stay on ${guest.home}, and tailmox restore lists them once that node has returned`]
+    ...formatCorrections(leavesSnapshots ? { ...corrections, snapshots: [] } : corrections),
+    ...(leavesSnapshots
+      ? [`its snapshots stay on ${guest.home} until the failback: ${corrections.snapshots.join(", ")}`]
       : []),
     ...(copiedMs === undefined ? [] : formatRollback(guest, copiedMs, tasks)),
     ...absent

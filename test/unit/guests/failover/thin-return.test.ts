@@ -57,7 +57,8 @@ describe("when a node with LVM-thin returns", () => {
         await on(sim, "pve1", "qm snapshot 100 before");
         await failOver(sim);
         expect(configOf(sim).text).not.toContain("before");
-        expect(said(sim)).toContain("its snapshots stay on pve1");
+        expect(said(sim)).toContain("its snapshots stay on pve1 until the failback: before");
+        expect(said(sim)).not.toContain("will be removed");
         const wasCut = cutPowerAt(sim, "pve1", count <= 6 ? count : Number.POSITIVE_INFINITY);
         await bootAndSave(sim);
         if (wasCut()) await bootAndSave(sim).then(() => sim.wait(60_000));
