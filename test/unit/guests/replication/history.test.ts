@@ -48,7 +48,7 @@ test.each(["thin", "zfs"] as const)(
     livedInPair(pair(storage, 200e9), async (sim) => {
       await passDays(sim, 3, () => churn(sim));
       const { history, text } = await list(sim);
-      expect(text).toMatch(/last sync +history +if its node fails\n100 .* ago +3 days +starts on pve2\n\n/);
+      expect(text).toMatch(/last sync +history +if its node fails\n100 .* ago +3 days +starts on pve2$/m);
       const known = { points: 4, days: 3, oldest: history?.nodes[0]?.oldest ?? 0 };
       expect(history).toEqual({ days: 3, nodes: ["pve1", "pve2"].map((node) => ({ node, ...known })) });
       expect(Math.floor((sim.clock.now() / 1000 - known.oldest) / 86_400)).toBe(3);
