@@ -7,6 +7,7 @@ import { writeHostFile } from "../../lab/machines/files.ts";
 import { crashHost, shutdownHost } from "../../lab/machines/power.ts";
 import { createAuthKey } from "../../lab/tailnet/auth-key.ts";
 import { loginServer } from "../../lab/tailnet/login-server.ts";
+import { poll } from "../../src/host/run.ts";
 import { type DefaultHosts, HOSTS, prepareDefaultHosts } from "../real/default-hosts.ts";
 import { scriptFile } from "../real/linux-guests.ts";
 import { answerWithEnter } from "../real/setup-with-enter.ts";
@@ -126,8 +127,14 @@ export const ACTIONS: Readonly<Record<string, (hosts: DefaultHosts) => Promise<u
   },
 
   async "pve2 gets the backup job that doctor suggests, and runs it"({ lab }) {
-    const findings = await lab.sh("second", "tailmox doctor --json; true");
-    const [fix = ""] = /pvesh create \/cluster\/backup [^"\\]+/.exec(findings) ?? [];
+    // The manual promises the finding within five minutes, and the node has only just booted.
+    const fix = await poll(300_000, 10_000, async () => {
+      const findings = await lab.sh("second", "tailmox doctor --json 2>&1; true");
+      const [command] = /pvesh create \/cluster\/backup [^"\\]+/.exec(findings) ?? [];
+      if (command === undefined) console.log(findings);
+      return command;
+    });
+    if (fix === undefined) throw new Error("doctor suggests no backup job for the guests that have moved");
     // It keeps one archive of VMID 100, which the second host's old archives have too.
     expect(fix).toMatch(/--vmid 100,.*--prune-backups keep-last=1/);
     await lab.sh("second", fix);
