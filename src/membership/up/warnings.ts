@@ -59,7 +59,8 @@ function formatMerge({ comes, renamed, holds, left, logins }: Merge, guests: str
   return [
     ...some("Imported", [...(guests === undefined ? [] : [guests]), ...comes]),
     ...some("Renamed", renamed),
-    ...some("After the join", holds),
+    // These are whole clauses, which often have a semicolon of their own.
+    ...holds.map((clause) => `After the join, ${clause}.`),
     ...some("Not imported (kept in a backup, see tailmox help recovery)", left),
     ...logins.map((sentence) => `!! ${sentence}`),
   ];
