@@ -7,10 +7,13 @@ import { findMethod } from "../../lab/pve/api/schema.ts";
 /** pvesh's words for the methods of the API. */
 const METHODS: Readonly<Record<string, string>> = { create: "POST", set: "PUT", delete: "DELETE" };
 
-/** The mock lists no backups, so tailmox never makes these calls there. real/failover-backup covers the first. */
 const NOT_PLAYED = [
+  // The mock lists no backups, so tailmox never makes these calls there. real/failover-backup covers the first.
   "GET /nodes/{node}/vzdump/extractconfig",
   "PUT /nodes/{node}/storage/{storage}/content/{volume}",
+  // Only a host with an old kernel makes these, as in real/slow-start.
+  "GET /nodes/{node}/apt/repositories",
+  "GET /nodes/{node}/subscription",
 ];
 
 /** Every path that the sources give to `pvesh`, with the names of its variables in braces, and its method before it. */
@@ -20,10 +23,10 @@ async function callsInSources(): Promise<[method: string, path: string][]> {
     const text = await Bun.file(`${projectDir}/${file}`).text();
     if (!text.includes("pvesh")) continue;
     const found = text.matchAll(
-      /(?:"(create|set|delete)",\s*)?["`](\/(?:version|nodes|cluster|storage)\b[^"`\s]*)["`]/g,
+      /(?:"(create|set|delete)",\s*)?["`](\/(?:version|nodes|cluster|storage)\b(?:\$\{[^}]*\}|[^"`\s])*)["`]/g,
     );
     for (const [, verb = "", template = ""] of found) {
-      const path = template.replace(/\$\{(?:\w+\.)*(\w+)\}/g, "{$1}");
+      const path = template.replace(/\$\{(?:\w+\.)*(\w+)[^}]*\}/g, "{$1}");
       // A call for either kind of guest is two calls.
       for (const one of new Set(["qemu", "lxc"].map((kind) => path.replace("{kind}", kind))))
         calls.push([METHODS[verb] ?? "GET", one]);

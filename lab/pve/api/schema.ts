@@ -50,6 +50,8 @@ const UNLISTED = {
       "destroy-unreferenced-disks": { type: "boolean", optional: 1 },
     }),
   },
+  "/nodes/{node}/apt/repositories": { GET: nodeMethod() },
+  "/nodes/{node}/subscription": { GET: nodeMethod() },
   // The options of these two are not played.
   "/nodes/{node}/startall": { POST: nodeMethod() },
   "/nodes/{node}/stopall": { POST: nodeMethod() },
