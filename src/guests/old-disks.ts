@@ -6,11 +6,22 @@
 
 import { UserError } from "../errors.ts";
 import type { Reader } from "../host/host.ts";
+import type { DiskSnapshot } from "../model/disks/driver.ts";
 import { readLeftVolumes } from "../model/disks/unreplicated.ts";
-import type { FailoverRecord } from "../model/records/failovers.ts";
-import { allVolumesOf, parseGuestConfig } from "../pve/guests/config.ts";
-import { readConfigFiles } from "../pve/guests/guest.ts";
-import { isConfiguredFor, isShared, listVolumes, storageOf, zfsPoolOf } from "../pve/guests/storage.ts";
+import { type FailoverRecord, oldDisksOf } from "../model/records/failovers.ts";
+import { readSavedConfig, saveConfig } from "../model/records/saved-configs.ts";
+import { readPveFile } from "../pve/files/pve-files.ts";
+import { allVolumesOf, type GuestConfig, parseGuestConfig } from "../pve/guests/config.ts";
+import { configPath, type GuestSetup, readConfigFiles } from "../pve/guests/guest.ts";
+import {
+  datasetIn,
+  isConfiguredFor,
+  isShared,
+  listVolumes,
+  storageOf,
+  zfsPoolOf,
+} from "../pve/guests/storage.ts";
+import { snapshotsOf } from "../pve/guests/storage-on-node.ts";
 import type { ClusterConfig, PveNode } from "../pve/nodes.ts";
 import { changeStorage, storageFailure } from "../storage/command.ts";
 import { isCloudInitName } from "../storage/volume-names.ts";
@@ -60,6 +71,38 @@ export async function keepOldDisks(
   const disks = await readOldDisks(config, node, failover);
   for (const volid of disks.filter(isCloudInitName)) await freeVolume(node, volid);
   return disks.filter((volid) => !isCloudInitName(volid));
+}
+
+/** A restored guest loses its snapshots, so this keeps the configuration that names those which no driver can list. */
+export async function saveOldSnapshots(
+  { storages }: ClusterConfig,
+  node: PveNode,
+  guest: GuestSetup,
+  record: FailoverRecord,
+): Promise<void> {
+  if (snapshotsIn(storages, guest, record.oldDisks ?? []).length === 0) return;
+  const text = await readPveFile(node, configPath(guest, guest.home));
+  if (text) await saveConfig(node, record, text);
+}
+
+/** The owner's snapshots of the old disks that are neither on ZFS nor on LVM-thin, such as those inside a qcow2 image. */
+export async function readOldSnapshots(
+  config: ClusterConfig,
+  record: FailoverRecord,
+): Promise<DiskSnapshot[]> {
+  const then = parseGuestConfig((await readSavedConfig(config.here, record)) ?? "");
+  return snapshotsIn(config.storages, then, oldDisksOf(record));
+}
+
+function snapshotsIn(storages: ClusterConfig["storages"], guest: GuestConfig, volids: readonly string[]) {
+  return volids
+    .filter((volid) => datasetIn(storages, volid) === undefined)
+    .flatMap((volume) =>
+      snapshotsOf(guest, volume).map((name): DiskSnapshot => {
+        const timeMs = 1000 * Number(guest.sections.get(name)?.get("snaptime") ?? 0);
+        return { volume, name, timeMs, kind: "other", guid: `${volume}@${name}` };
+      }),
+    );
 }
 
 /** Destroys a volume on any kind of storage. Throws E_COPY_FAILED. */

@@ -29,6 +29,7 @@ import { byBootOrder, configPath, type GuestSetup, readSetup } from "../../pve/g
 import { listRunning } from "../../pve/membership.ts";
 import type { ClusterConfig, PveNode } from "../../pve/nodes.ts";
 import { finishRestore, readOwnRestore } from "../from-backup/restore-finish.ts";
+import { saveOldSnapshots } from "../old-disks.ts";
 import { startOrDoWithout } from "./bare-start.ts";
 import { settleBeforeStart } from "./cards.ts";
 import { dropPartialSync, goBackAfterFailover } from "./plan/from-point.ts";
@@ -75,12 +76,13 @@ function adjustGuests(
         try {
           const guest = await readSetup(config, id);
           const node = await cluster.node(guest.home);
+          const record = (await readFailovers(cluster.here, id)).findLast(dueStart);
           if (toStart.includes(id)) {
+            if (record) await saveOldSnapshots(config, node, guest, record);
             await applyAdjustments(node, guest);
             await settleBeforeStart(cluster, node, guest);
             await finishRestore(cluster, guest, onProgress);
           }
-          const record = (await readFailovers(cluster.here, id)).findLast(dueStart);
           // A replication run may have arrived since the plan. None can arrive any more.
           await matchToReplica(node, config, guest, UNDO, record);
         } catch (error) {

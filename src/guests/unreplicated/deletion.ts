@@ -27,7 +27,7 @@ import { deleteSavedConfig } from "../../model/records/saved-configs.ts";
 import { assertNamed, type Naming, namesOf } from "../../model/versions/own-snapshots.ts";
 import { datasetIn } from "../../pve/guests/storage.ts";
 import { isSaved, shownName } from "../../storage/volume-names.ts";
-import { freeVolume, readOldDisks } from "../old-disks.ts";
+import { freeVolume, readOldDisks, readOldSnapshots } from "../old-disks.ts";
 
 interface Deletion extends Plan {
   /** Those of the `losses` that name snapshots and points. */
@@ -147,10 +147,12 @@ function returnStep(
 
 /** The points and the owner's snapshots that would go with the data, unless the guest or other saved data has them too. */
 async function readDoomed(cluster: Cluster, data: FailoverRecord): Promise<DiskSnapshot[]> {
-  const { storages, members, homes } = await cluster.config();
+  const config = await cluster.config();
+  const { storages, members, homes } = config;
   const old = oldDisksOf(data).flatMap((volid) => datasetIn(storages, volid) ?? []);
   const copies = [...copiesOf(data), ...old.map((volume) => ({ node: data.fromNode, volume }))];
-  const all = (await Promise.all(copies.map((one) => driver.deletedWith(cluster, one)))).flat();
+  const lists = [readOldSnapshots(config, data), ...copies.map((one) => driver.deletedWith(cluster, one))];
+  const all = (await Promise.all(lists)).flat();
   if (all.length === 0) return [];
   const { nodes } = await driver.list(cluster, [...members.keys()], [data.guest]);
   // A replica loses with its next sync whatever the guest does not have.

@@ -301,7 +301,8 @@ async function close(
   await locateLeftDisks(cluster, config, failover);
   await returnAfterFailover(cluster, [failover]);
   await rememberIfOff(cluster, config, failover);
-  if (failover.savedDisks.length === 0) await deleteSavedConfig(cluster.here, failover);
+  if (failover.savedDisks.length === 0 && !failover.oldDisks?.length)
+    await deleteSavedConfig(cluster.here, failover);
   if (!config.members.has(failover.fromNode)) await updateRouter(cluster, { guest, node: failover.fromNode });
   // Two records of a guest that both waited for their batches would each leave the holds and the jobs to the other.
   const closing = isLast ? batch : new Batch(cluster);

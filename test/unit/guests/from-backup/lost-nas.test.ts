@@ -2,10 +2,13 @@ import { expect, test } from "bun:test";
 import { readReplicaList } from "../../../../src/guests/replication/list.ts";
 import { testFailovers } from "../../../../src/guests/test-failover/test-failover.ts";
 import { deleteSavedData } from "../../../../src/guests/unreplicated/saved-data.ts";
+import { typeCommand } from "../../../released/command-line.ts";
 import { killAtEachChange, type Simulator, simulate } from "../../../sim/simulator.ts";
 import { failback } from "../failback/simulated.ts";
 import { configOf, expectNoLeftovers, said } from "../failover/backed-up.ts";
 import { before, errorOf, failover, OPTIONS, records } from "../failover/on-simulator.ts";
+import { refusalOf, wayOn } from "../follow-advice.ts";
+import { byHand } from "../restore/with-points.ts";
 import {
   bootHome,
   bootNas,
@@ -139,6 +142,26 @@ test("the disk on the NAS is deleted only at the owner's risk, and not while a g
     sim.node("pve2").write("/etc/pve/nodes/pve2/lxc/100.conf", `${configOf(sim).text}unused0: ${DISK}\n`);
     await remove("whole-disk");
     expect(sim.shared.has(DISK)).toBe(true);
+  }));
+
+test("a snapshot inside the old image goes only if the owner names it", () =>
+  simulate(TWO_SITES, async (sim) => {
+    const image = "nas:100/vm-100-disk-0.qcow2";
+    await twoHomes(sim, { ...OFFERED, guest: `scsi0: ${image},size=8G\n` });
+    await byHand(sim, "snapshot", "100", "before-upgrade");
+    await cutPower(sim);
+    await sim.run("pve2", failOverAll);
+    bootNas(sim);
+    await bootHome(sim);
+    const options = { ...OPTIONS, id: "100", acceptRisks: ["whole-disk"] };
+    const refusal = await refusalOf(sim.run("pve2", (cluster, ui) => deleteSavedData(cluster, options, ui)));
+    expect([refusal.message, sim.shared.has(image)]).toEqual([
+      "this would also destroy your snapshot before-upgrade",
+      true,
+    ]);
+    const advice = wayOn(refusal.fix, /To delete/).replace("tailmox ", "");
+    expect(await typeCommand(sim, "pve2", `${advice} --yes`)).toMatchObject({ exitCode: 0 });
+    expect([sim.shared.has(image), records(sim)]).toEqual([false, []]);
   }));
 
 test("a test of the site restores the system disk although the NAS still answers", () =>
