@@ -63,9 +63,17 @@ export function directoriesOf(facts: Facts, guest: GuestSetup): string[] {
 /** The address on the guest's node of the PCI device that this value of hostpci names, such as "0000:01:00.0". */
 export function pciAddressOf({ mappings }: Facts, { home }: GuestSetup, value: string): string | undefined {
   const pci = propertiesOf(value, "host");
-  const [path] = (pci.get("host") ?? mappedPath(mappings.pci, pci.get("mapping"), home))?.split(";") ?? [];
+  const [path] =
+    (pci.get("host") ?? mappedEntry(mappings.pci, pci.get("mapping"), home)?.get("path"))?.split(";") ?? [];
   const address = path?.replace(/^(?=\w+:\w+(?:\.|$))/, "0000:").replace(/:\w+$/, "$&.0");
   return /^[\da-f:.]+$/i.test(address ?? "") ? address?.toLowerCase() : undefined;
+}
+
+/** The port, such as "1-2", or else the IDs, such as "0bc2:ab38", of the USB device that this value of usb names. */
+export function usbAddressOf({ mappings }: Facts, { home }: GuestSetup, value: string): string | undefined {
+  const usb = propertiesOf(value, "host");
+  const mapped = mappedEntry(mappings.usb, usb.get("mapping"), home);
+  return (usb.get("host") ?? mapped?.get("path") ?? mapped?.get("id"))?.toLowerCase().replaceAll("0x", "");
 }
 
 function itemOf({ leftOut }: Facts, guest: GuestSetup, { id, name, path, bytes }: Taken): LeftOutItem {
@@ -96,13 +104,14 @@ function dataIn(facts: Facts, guest: GuestSetup, key: string, line: string, isDa
   }
   if (need === "virtiofs") {
     const id = propertiesOf(line, "dirid").get("dirid") ?? "";
-    const path = mappedPath(facts.mappings.dir, id, guest.home);
+    const path = mappedEntry(facts.mappings.dir, id, guest.home)?.get("path");
     return [{ id, name: path ?? `the directory ${id}`, path }];
   }
-  const address = need === "pci" && pciAddressOf(facts, guest, line);
+  const address =
+    need === "pci" ? pciAddressOf(facts, guest, line) : need === "usb" && usbAddressOf(facts, guest, line);
   const [id = ""] = line.split(",");
   if (facts.leftOut.hostData.some((one) => one.node === guest.home && one.id === address))
-    return [{ id, name: `the disks on the controller ${address}` }];
+    return [{ id, name: `${need === "usb" ? "the USB disk" : "the disks on the controller"} ${address}` }];
   return isData ? [{ id, name: key }] : [];
 }
 
@@ -115,9 +124,8 @@ function volumeTaken(volume: GuestVolume): Taken {
     : { id, name: options.get("mp") ?? slot, bytes };
 }
 
-function mappedPath(mappings: ClusterFacts["mappings"]["dir"], id: string | undefined, node: string) {
+function mappedEntry(mappings: ClusterFacts["mappings"]["dir"], id: string | undefined, node: string) {
   return (mappings.find((one) => one.id === id)?.settings ?? [])
     .flatMap(([setting, value]) => (setting === "map" ? [propertiesOf(value)] : []))
-    .find((entry) => entry.get("node") === node)
-    ?.get("path");
+    .find((entry) => entry.get("node") === node);
 }

@@ -16,7 +16,7 @@ const choiceJson = z.object({
 /** What only the guest's own node can know about something that a guest takes from it. */
 const hostDataJson = z.object({
   node: nodeName,
-  /** A directory, or a PCI device that controls disks. */
+  /** A directory, a USB disk, or a PCI device that controls disks. */
   id: z.string(),
   /** Such as "2.1 GB" or "at most 1.4 TB". It is absent if that is unknown. */
   size: line.optional(),

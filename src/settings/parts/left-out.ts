@@ -8,7 +8,7 @@ import { clock } from "../../host/clock.ts";
 import type { Reader } from "../../host/host.ts";
 import { type ClusterFacts, readClusterFacts } from "../../model/guests/cluster-facts.ts";
 import type { Part, PartStep } from "../../model/parts/part.ts";
-import { directoriesOf, pciAddressOf } from "../../model/placement/left-out.ts";
+import { directoriesOf, pciAddressOf, usbAddressOf } from "../../model/placement/left-out.ts";
 import { measureDirectories } from "../../model/protection-plan/measure.ts";
 import { readAdjustments } from "../../model/records/adjustments.ts";
 import {
@@ -41,7 +41,9 @@ export const leftOutPart: Part = {
     if (stored === NOTHING_LEFT_OUT && (members.size < 2 || !own.some(takesFromNode))) return { steps: [] };
     const facts = await readClusterFacts(here);
     const directories = [...new Set(own.flatMap((guest) => directoriesOf(facts, guest)))];
-    const controllers = await diskControllers(here, facts, own);
+    const devices = (
+      await Promise.all([diskControllers(here, facts, own), usbDisks(here, facts, own)])
+    ).flat();
     const entryOf = (id: string) => stored.hostData.find((one) => one.node === node && one.id === id);
     const due = directories.filter((path) => !isRecent(entryOf(path)?.atMs ?? 0, clock.now(), MEASURED_MS));
     // A failover takes what is left out off the configuration until the failback, and so does a restore for a moment.
@@ -55,7 +57,7 @@ export const leftOutPart: Part = {
       }),
       hostData: [
         ...hostData.filter((one) => one.node !== node && members.has(one.node)),
-        ...[...directories, ...controllers].map((id): HostData => {
+        ...[...directories, ...devices].map((id): HostData => {
           const size = sizes?.get(id);
           return (!due.includes(id) && entryOf(id)) || { node, id, ...(size && { size }), atMs: clock.now() };
         }),
@@ -81,7 +83,7 @@ function takesFromNode(guest: GuestSetup): boolean {
     volumesOf({ settings }).some(({ volid }) => volid.startsWith("/")) ||
     [...settings.keys()]
       .map(needOf)
-      .some((need) => need === "pci" || need === "virtiofs" || need === "mountEntries")
+      .some((need) => need === "pci" || need === "usb" || need === "virtiofs" || need === "mountEntries")
   );
 }
 
@@ -91,13 +93,43 @@ function names(guest: GuestSetup, id: string): boolean {
 
 /** The PCI class 01 is that of mass storage controllers. */
 async function diskControllers(here: Reader, facts: ClusterFacts, guests: readonly GuestSetup[]) {
-  const addresses = guests.flatMap((guest) =>
-    [...nextSettings(guest)].flatMap(
-      ([key, value]) => (needOf(key) === "pci" && pciAddressOf(facts, guest, value)) || [],
-    ),
-  );
-  const found = [...new Set(addresses)].map(async (address) =>
-    (await here.text(`/sys/bus/pci/devices/${address}/class`))?.startsWith("0x01") ? [address] : [],
+  const found = addressesIn(guests, "pci", (guest, value) => pciAddressOf(facts, guest, value)).map(
+    async (address) =>
+      (await here.text(`/sys/bus/pci/devices/${address}/class`))?.startsWith("0x01") ? [address] : [],
   );
   return (await Promise.all(found)).flat();
+}
+
+const USB_DEVICES = "/sys/bus/usb/devices";
+
+/** The USB class 08 is that of mass storage. A modem or a printer may have it too, but only beside other interfaces. */
+async function usbDisks(here: Reader, facts: ClusterFacts, guests: readonly GuestSetup[]) {
+  const addresses = addressesIn(guests, "usb", (guest, value) => usbAddressOf(facts, guest, value));
+  const entries = addresses.length > 0 ? await here.list(USB_DEVICES) : [];
+  const read = async (entry: string, file: string) =>
+    (await here.text(`${USB_DEVICES}/${entry}/${file}`))?.trim();
+  const interfaces = Map.groupBy(
+    entries.filter((entry) => entry.includes(":")),
+    (entry) => entry.replace(/:.*/, ""),
+  );
+  const found = [...interfaces].map(async ([port, own]) => {
+    const classes = await Promise.all(own.map((entry) => read(entry, "bInterfaceClass")));
+    if (classes.some((one) => one !== "08")) return [];
+    return [port, `${await read(port, "idVendor")}:${await read(port, "idProduct")}`];
+  });
+  const disks = (await Promise.all(found)).flat();
+  return addresses.filter((address) => disks.includes(address));
+}
+
+function addressesIn(
+  guests: readonly GuestSetup[],
+  need: "pci" | "usb",
+  addressOf: (guest: GuestSetup, value: string) => string | undefined,
+): string[] {
+  const all = guests.flatMap((guest) =>
+    [...nextSettings(guest)].flatMap(
+      ([key, value]) => (needOf(key) === need && addressOf(guest, value)) || [],
+    ),
+  );
+  return [...new Set(all)];
 }

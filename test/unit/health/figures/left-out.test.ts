@@ -96,11 +96,28 @@ test("disks count however they are passed through, and sockets and other devices
       ["vm", "scsi1: /dev/disk/by-id/ata-1,replicate=0,size=500G", "partial"],
       ["vm", "hostpci0: 01:00", "partial"],
       ["vm", "hostpci0: 0000:02:00.0", "protected"],
+      ["vm", "usb0: host=0BC2:AB38,usb3=1", "partial"],
+      ["vm", "usb0: 2-1.4", "partial"],
+      ["vm", "usb0: host=12d1:1506", "protected"],
+      ["vm", "usb0: host=1-5", "protected"],
     ] as const;
     for (const [index, [kind, line]] of rows.entries())
       await sim.addGuest(`${100 + index}`, { replicas, kind, config: `${line}\n` });
     sim.node("pve1").write("/sys/bus/pci/devices/0000:01:00.0/class", "0x010601\n");
     sim.node("pve1").write("/sys/bus/pci/devices/0000:02:00.0/class", "0x030000\n");
+    // Two disks, a modem that brings its driver on a built-in drive, and a serial adapter.
+    for (const [port, vendor, product, ...classes] of [
+      ["2-2", "0bc2", "ab38", "08"],
+      ["2-1.4", "1058", "25a3", "08"],
+      ["1-3", "12d1", "1506", "ff", "08"],
+      ["1-5", "10c4", "ea60", "ff"],
+    ]) {
+      const write = (file: string, text = "") =>
+        sim.node("pve1").write(`/sys/bus/usb/devices/${port}${file}`, `${text}\n`);
+      write("/idVendor", vendor);
+      write("/idProduct", product);
+      for (const [index, one] of classes.entries()) write(`:1.${index}/bInterfaceClass`, one);
+    }
     await sim.applySettings();
     expect((await guestsOf(sim)).map(({ state }) => state)).toEqual(rows.map(([, , state]) => state));
   }));
