@@ -155,7 +155,7 @@ export function describeObstacles(plan: ProtectionPlan): { why: string; fix: str
 }
 
 /**
- * Such as "mp0 (a bind mount of /srv/films) and scsi1 (4.0 TB on hdd)". `measured` has the sizes of paths, which the
+ * Such as "/srv/films (a bind mount) and scsi1 (4.0 TB on hdd)". `measured` has the sizes of paths, which the
  * configuration does not state.
  */
 export function formatLeftOut(
@@ -168,13 +168,13 @@ export function formatLeftOut(
       const { slot, volid, storageId } = volume;
       const amount = sizeOf(volume) > 0 ? size(sizeOf(volume)) : measured?.get(volid);
       const ofPath = amount ? `, ${amount}` : "";
-      if (reason === "bind-mount") return `${slot} (a bind mount of ${volid}${ofPath})`;
-      if (reason === "passed-through") return `${slot} (the disk ${volid}${ofPath})`;
+      if (reason === "bind-mount") return `${volid} (a bind mount${ofPath})`;
+      if (reason === "passed-through") return `${volid} (a passed-through disk${ofPath})`;
       const note = {
         skipped: ', with "Skip replication"',
         "other-owner": `, of guest ${ownerOfVolume(volid)}`,
       };
-      return `${slot} (${amount ? `${amount} ` : ""}on ${storageId}${reason === "skipped" || reason === "other-owner" ? note[reason] : ""})`;
+      return `${volume.options.get("mp") ?? slot} (${amount ? `${amount} ` : ""}on ${storageId}${reason === "skipped" || reason === "other-owner" ? note[reason] : ""})`;
     }),
   );
 }

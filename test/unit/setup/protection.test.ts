@@ -15,7 +15,11 @@ const THIN = "lvmthin: data\n\tthinpool data\n\tvgname pve\n";
 const zfs = (pool: string, id = "data") => `zfspool: ${id}\n\tpool ${pool}\n`;
 
 test.each([
-  [/^Can be protected .*guest 100 of pve1.\n!! .* will lack scsi1 \(the disk \/dev\/sdb\)/, THIN, THIN],
+  [
+    /^Can be protected .*guest 100 of pve1.\n!! .* will lack \/dev\/sdb \(a passed-through disk\)/,
+    THIN,
+    THIN,
+  ],
   [/^Can be protected/, zfs("rpool/data"), zfs("rpool/data")],
   [/^!! Not protected .*on the ZFS storage data, which pve2 does not have/, zfs("rpool/data"), zfs("tank")],
   [/^!! Not protected .*on LVM-thin \(data\), but pve2 has no such/, THIN, zfs("tank")],

@@ -44,7 +44,7 @@ test.each(["thin", "zfs"] as const)(
       addMount(sim, 5);
       await sim.run("pve1", auto());
       expect(sim.output.join("\n")).toMatch(
-        /!! The replica of guest 100 will lack mp5 \(a bind mount of \/srv\/5, 4.1 kB\)/,
+        /!! The replica of guest 100 will lack \/srv\/5 \(a bind mount, 4.1 kB\)/,
       );
       expect(await settle(sim)).toEqual([]);
 
