@@ -149,10 +149,10 @@ const SETTINGS_EPISODES: typeof EPISODES = [
   [3, eventOf("crash"), failover, eventOf("remove"), eventOf("reinstall", "wait"), eventOf("up")],
 ];
 
-/** Most last until the node has stopped waiting for quorum. */
+/** Most last until the node has stopped waiting for internet and for quorum. */
 const lasting = (...kinds: readonly Event["kind"][]) =>
   fc
-    .tuple(eventOf(...kinds), fc.constantFrom(66, 66, 66, 90, 4, 38, 46))
+    .tuple(eventOf(...kinds), fc.constantFrom(530, 530, 320, 90, 4, 296, 46))
     .map(([one, seconds]) => ({ ...one, seconds }));
 /** These concern the first guest and its node, so that a failover finds something to do. */
 const aimed = (...kinds: readonly Event["kind"][]) =>

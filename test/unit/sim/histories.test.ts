@@ -16,6 +16,8 @@ const ALL = [
   ...seedsFrom(1, 400),
   // Few histories end in a split that `recover --keep` has to resolve. These do.
   ...[443, 537, 647, 727, 796, 893],
+  // In few, an isolated node has a locked guest, or one of HA, for long enough.
+  ...[700, 798, 1253],
   ...seedsFrom(FIRST_WITH_PRIMARY + 1, FIRST_WITH_PRIMARY + 30),
   ...[POINTS, TASKS, REPAIRED].flatMap(({ first, every }) =>
     seedsFrom(0, 49).map((index) => first + index * every),
