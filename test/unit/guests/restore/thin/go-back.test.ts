@@ -136,6 +136,19 @@ it("a guest goes back to a backup, keeps its snapshot, and goes forward again", 
   await expectAt(sim, states.atPoint);
 });
 
+it("a backup of another guest that had the VMID is not put over the present one", async (sim) => {
+  addBackupStorage(sim);
+  await addHistory(sim);
+  await byHand(sim, "set", "100", "--name", "music");
+  backUp(sim, "100");
+  await byHand(sim, "set", "100", "--name", "files");
+  sim.write("100");
+  const present = dataOf(sim);
+  const refusal = await errorOf(sim.run("pve1", restoring(await nameOfKind(sim, "backup"))));
+  expect(refusal).toMatchObject({ fix: expect.stringContaining("--as") });
+  expect([sim.runningOn("100"), dataOf(sim)]).toEqual([["pve1"], present]);
+});
+
 test.each([
   ["both", "local-zfs"],
   ["thin", "local-lvm"],
