@@ -5,7 +5,7 @@ import { unix } from "../../host/unix-text.ts";
 import { type GuestVolume, nextSettings, propertiesOf, sizeOf, volumesOf } from "../../pve/guests/config.ts";
 import type { GuestSetup } from "../../pve/guests/guest.ts";
 import { haveSameMarks, marksOf } from "../../pve/guests/identity.ts";
-import { needOf } from "../../pve/traits/config-keys.ts";
+import { keyIs, needOf } from "../../pve/traits/config-keys.ts";
 import type { ClusterFacts } from "../guests/cluster-facts.ts";
 import { holdsData } from "../protection-plan/host-paths.ts";
 import type { Adjustment, LeftOutItem } from "./assessment.ts";
@@ -60,8 +60,18 @@ export function directoriesOf(facts: Facts, guest: GuestSetup): string[] {
     .flatMap(({ path }) => (path === undefined || path.startsWith("/dev/") ? [] : path));
 }
 
+/** The addresses of the PCI and USB devices that the guest takes from its node. */
+export function devicesOf(facts: Facts, guest: GuestSetup): string[] {
+  return [...nextSettings(guest)].flatMap(([key, value]) => addressOf(facts, guest, key, value) ?? []);
+}
+
+function addressOf(facts: Facts, guest: GuestSetup, key: string, value: string): string | undefined {
+  if (!keyIs(key, "onBus")) return undefined;
+  return (needOf(key) === "pci" ? pciAddressOf : usbAddressOf)(facts, guest, value);
+}
+
 /** The address on the guest's node of the PCI device that this value of hostpci names, such as "0000:01:00.0". */
-export function pciAddressOf({ mappings }: Facts, { home }: GuestSetup, value: string): string | undefined {
+function pciAddressOf({ mappings }: Facts, { home }: GuestSetup, value: string): string | undefined {
   const pci = propertiesOf(value, "host");
   const [path] =
     (pci.get("host") ?? mappedEntry(mappings.pci, pci.get("mapping"), home)?.get("path"))?.split(";") ?? [];
@@ -70,10 +80,11 @@ export function pciAddressOf({ mappings }: Facts, { home }: GuestSetup, value: s
 }
 
 /** The port, such as "1-2", or else the IDs, such as "0bc2:ab38", of the USB device that this value of usb names. */
-export function usbAddressOf({ mappings }: Facts, { home }: GuestSetup, value: string): string | undefined {
+function usbAddressOf({ mappings }: Facts, { home }: GuestSetup, value: string): string | undefined {
   const usb = propertiesOf(value, "host");
   const mapped = mappedEntry(mappings.usb, usb.get("mapping"), home);
-  return (usb.get("host") ?? mapped?.get("path") ?? mapped?.get("id"))?.toLowerCase().replaceAll("0x", "");
+  const address = usb.get("host") ?? mapped?.get("path") ?? mapped?.get("id");
+  return /^[\da-f]+[:-][\da-f.]+$/.exec(address?.toLowerCase().replaceAll("0x", "") ?? "")?.[0];
 }
 
 function itemOf({ leftOut }: Facts, guest: GuestSetup, { id, name, path, bytes }: Taken): LeftOutItem {
@@ -107,8 +118,7 @@ function dataIn(facts: Facts, guest: GuestSetup, key: string, line: string, isDa
     const path = mappedEntry(facts.mappings.dir, id, guest.home)?.get("path");
     return [{ id, name: path ?? `the directory ${id}`, path }];
   }
-  const address =
-    need === "pci" ? pciAddressOf(facts, guest, line) : need === "usb" && usbAddressOf(facts, guest, line);
+  const address = addressOf(facts, guest, key, line);
   const [id = ""] = line.split(",");
   if (facts.leftOut.hostData.some((one) => one.node === guest.home && one.id === address))
     return [{ id, name: `${need === "usb" ? "the USB disk" : "the disks on the controller"} ${address}` }];

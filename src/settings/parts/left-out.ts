@@ -6,9 +6,9 @@
 import { isRecent } from "../../ages.ts";
 import { clock } from "../../host/clock.ts";
 import type { Reader } from "../../host/host.ts";
-import { type ClusterFacts, readClusterFacts } from "../../model/guests/cluster-facts.ts";
+import { readClusterFacts } from "../../model/guests/cluster-facts.ts";
 import type { Part, PartStep } from "../../model/parts/part.ts";
-import { directoriesOf, pciAddressOf, usbAddressOf } from "../../model/placement/left-out.ts";
+import { devicesOf, directoriesOf } from "../../model/placement/left-out.ts";
 import { measureDirectories } from "../../model/protection-plan/measure.ts";
 import { readAdjustments } from "../../model/records/adjustments.ts";
 import {
@@ -21,7 +21,7 @@ import {
 import { AUTO_REPLICATE, BACKUP_COPIES } from "../../model/settings/keys.ts";
 import { nextSettings, volumesOf } from "../../pve/guests/config.ts";
 import type { GuestSetup } from "../../pve/guests/guest.ts";
-import { needOf } from "../../pve/traits/config-keys.ts";
+import { keyIs, needOf } from "../../pve/traits/config-keys.ts";
 
 /** Measuring a directory wakes its disk. */
 const MEASURED_MS = 7 * 86_400_000;
@@ -41,9 +41,7 @@ export const leftOutPart: Part = {
     if (stored === NOTHING_LEFT_OUT && (members.size < 2 || !own.some(takesFromNode))) return { steps: [] };
     const facts = await readClusterFacts(here);
     const directories = [...new Set(own.flatMap((guest) => directoriesOf(facts, guest)))];
-    const devices = (
-      await Promise.all([diskControllers(here, facts, own), usbDisks(here, facts, own)])
-    ).flat();
+    const devices = await withDisks(here, [...new Set(own.flatMap((guest) => devicesOf(facts, guest)))]);
     const entryOf = (id: string) => stored.hostData.find((one) => one.node === node && one.id === id);
     const due = directories.filter((path) => !isRecent(entryOf(path)?.atMs ?? 0, clock.now(), MEASURED_MS));
     // A failover takes what is left out off the configuration until the failback, and so does a restore for a moment.
@@ -81,9 +79,9 @@ function takesFromNode(guest: GuestSetup): boolean {
   const settings = nextSettings(guest);
   return (
     volumesOf({ settings }).some(({ volid }) => volid.startsWith("/")) ||
-    [...settings.keys()]
-      .map(needOf)
-      .some((need) => need === "pci" || need === "usb" || need === "virtiofs" || need === "mountEntries")
+    [...settings.keys()].some(
+      (key) => keyIs(key, "onBus") || needOf(key) === "virtiofs" || needOf(key) === "mountEntries",
+    )
   );
 }
 
@@ -91,45 +89,31 @@ function names(guest: GuestSetup, id: string): boolean {
   return [...guest.settings.values(), ...nextSettings(guest).values()].some((value) => value.includes(id));
 }
 
-/** The PCI class 01 is that of mass storage controllers. */
-async function diskControllers(here: Reader, facts: ClusterFacts, guests: readonly GuestSetup[]) {
-  const found = addressesIn(guests, "pci", (guest, value) => pciAddressOf(facts, guest, value)).map(
-    async (address) =>
-      (await here.text(`/sys/bus/pci/devices/${address}/class`))?.startsWith("0x01") ? [address] : [],
+/** Those of the devices that hold data. The PCI class 01 is that of mass storage controllers. */
+async function withDisks(here: Reader, addresses: readonly string[]): Promise<string[]> {
+  const disks = addresses.length > 0 ? await readUsbDisks(here) : [];
+  const found = addresses.map(async (address) =>
+    disks.includes(address) || (await here.text(`/sys/bus/pci/devices/${address}/class`))?.startsWith("0x01")
+      ? [address]
+      : [],
   );
   return (await Promise.all(found)).flat();
 }
 
 const USB_DEVICES = "/sys/bus/usb/devices";
 
-/** The USB class 08 is that of mass storage. A modem or a printer may have it too, but only beside other interfaces. */
-async function usbDisks(here: Reader, facts: ClusterFacts, guests: readonly GuestSetup[]) {
-  const addresses = addressesIn(guests, "usb", (guest, value) => usbAddressOf(facts, guest, value));
-  const entries = addresses.length > 0 ? await here.list(USB_DEVICES) : [];
+/**
+ * Returns the port and the IDs of each. The USB class 08 is that of mass storage. A modem or a printer may have it too, but
+ * only beside other interfaces.
+ */
+async function readUsbDisks(here: Reader): Promise<string[]> {
   const read = async (entry: string, file: string) =>
     (await here.text(`${USB_DEVICES}/${entry}/${file}`))?.trim();
-  const interfaces = Map.groupBy(
-    entries.filter((entry) => entry.includes(":")),
-    (entry) => entry.replace(/:.*/, ""),
-  );
-  const found = [...interfaces].map(async ([port, own]) => {
+  const interfaces = (await here.list(USB_DEVICES)).filter((entry) => entry.includes(":"));
+  const found = [...Map.groupBy(interfaces, (entry) => entry.replace(/:.*/, ""))].map(async ([port, own]) => {
     const classes = await Promise.all(own.map((entry) => read(entry, "bInterfaceClass")));
     if (classes.some((one) => one !== "08")) return [];
     return [port, `${await read(port, "idVendor")}:${await read(port, "idProduct")}`];
   });
-  const disks = (await Promise.all(found)).flat();
-  return addresses.filter((address) => disks.includes(address));
-}
-
-function addressesIn(
-  guests: readonly GuestSetup[],
-  need: "pci" | "usb",
-  addressOf: (guest: GuestSetup, value: string) => string | undefined,
-): string[] {
-  const all = guests.flatMap((guest) =>
-    [...nextSettings(guest)].flatMap(
-      ([key, value]) => (needOf(key) === need && addressOf(guest, value)) || [],
-    ),
-  );
-  return [...new Set(all)];
+  return (await Promise.all(found)).flat();
 }

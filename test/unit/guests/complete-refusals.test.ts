@@ -24,7 +24,7 @@ test("a NAS with whole disks is replicated without them, and without a refusal",
     await sim.addGuest("100", { config: WHOLE_DISKS });
     await sim.run("pve3", replicate());
     await untilSynced(sim);
-    expect(sim.output.join("\n")).toMatch(/will lack scsi1 .* and scsi2 /);
+    expect(sim.output.join("\n")).toMatch(/will lack \S+\/ata-A1 .* and \S+\/ata-A2 /);
     expect(jobsText(sim)).toContain("100-0");
   }));
 
