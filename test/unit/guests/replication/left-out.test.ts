@@ -50,7 +50,7 @@ test.each(["thin", "zfs"] as const)(
 
       addMount(sim, 6);
       expect(await tick(sim)).toMatchObject([
-        { id: REPLICA_CHANGED, level: "danger", what: expect.stringMatching(/lacks mp6 \([^)]*\)$/) },
+        { id: REPLICA_CHANGED, level: "danger", what: expect.stringMatching(/lacks \/srv\/6 \([^)]*\)$/) },
       ]);
       await expectCurrentReplica(sim);
       expect(textOf(sim).includes("replicate=0")).toBe(kind === "zfs");
@@ -64,7 +64,7 @@ test.each(["thin", "zfs"] as const)(
       expect(await tick(sim)).toEqual([]);
       ageRecord(sim, 3);
       expect(await tick(sim)).toMatchObject([
-        { id: REPLICA_CHANGED, what: expect.stringMatching(/lacks mp7 /) },
+        { id: REPLICA_CHANGED, what: expect.stringMatching(/lacks \/srv\/7 /) },
       ]);
       await sim.run("pve1", replicate());
       expect(await tick(sim)).toEqual([]);
@@ -88,7 +88,7 @@ test("a disk that an existing job has always skipped is no change, but one that 
     expect(await tick(sim)).toEqual([]);
     editGuest(sim, "100", (text) => `${text}mp6: /mnt,mp=/mnt,replicate=0\n`);
     expect(await tick(sim)).toMatchObject([
-      { id: REPLICA_CHANGED, what: expect.stringContaining("lacks mp6 ") },
+      { id: REPLICA_CHANGED, what: expect.stringContaining("lacks /mnt ") },
     ]);
   }));
 
