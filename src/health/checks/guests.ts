@@ -10,7 +10,7 @@ import type { NodeFacts } from "../../model/placement/node-facts.ts";
 import { isOpen } from "../../model/records/failovers.ts";
 import { describeSpace } from "../../model/storages/space.ts";
 import { type GuestSetup, haServiceId } from "../../pve/guests/guest.ts";
-import { jobsOf } from "../../pve/replication/jobs.ts";
+import { jobsOf, type ReplicationJob } from "../../pve/replication/jobs.ts";
 import type { Finding } from "../finding.ts";
 import { fixesOf, type GuestProtection, problemsOf } from "../guest-protection.ts";
 import { runAdvice } from "./data.ts";
@@ -58,30 +58,19 @@ export function guestFindings(
     );
     const isAboutPool = (why: string) =>
       isPoolReported && [...(there.space?.values() ?? [])].some((one) => describeSpace(node, one) === why);
-    if (blockers.length > 0 && blockers.every(({ why }) => isAboutPool(why))) return [];
+    const job = jobs.find(({ target }) => target === node);
+    // The replica keeps ageing whatever else is wrong, and the other finding may be mere advice.
+    const disabled =
+      source.kind === "replica" && job && !isSyncing && !jobs.some(({ isEnabled }) => isEnabled)
+        ? [{ ...about, ...disabledJobFinding(members, guest, job, source.syncedMs) }]
+        : [];
+    if (blockers.length > 0 && blockers.every(({ why }) => isAboutPool(why))) return disabled;
     if (blockers.length > 0) {
       // HA's obstacles do not depend on the node that could start the guest.
       const what = `${title} ${blockers.every(({ key }) => key === "ha") ? "may stay off" : `cannot start on ${node}`} if ${home} fails: ${reasons}`;
-      return [{ ...about, id: "guest-cannot-start", what, ...weightOf(guest, blockers) }];
+      return [{ ...about, id: "guest-cannot-start", what, ...weightOf(guest, blockers) }, ...disabled];
     }
-    const job = jobs.find(({ target }) => target === node);
-    if (source.kind === "replica" && job && !isSyncing && !jobs.some(({ isEnabled }) => isEnabled)) {
-      return [
-        {
-          ...about,
-          id: "replication-disabled",
-          // A short pause is usually deliberate.
-          level: isRecent(source.syncedMs, clock.now(), DAY_MS) ? "advice" : "danger",
-          what: `replication job ${job.id} of ${title} is disabled, and its replica is from ${utcTime(source.syncedMs)} UTC`,
-          why: `If ${home} fails, all changes since then are lost.`,
-          fix: runAdvice(
-            members,
-            node,
-            `on ${home}: ${propertiesOf(job.kind).hasProxmoxJobs ? `pvesr enable ${job.id}` : `tailmox replicate ${job.guest} ${job.target}`} (its next run overwrites the replica)`,
-          ),
-        },
-      ];
-    }
+    if (disabled.length > 0) return disabled;
     if (reasons !== "") {
       // The owner has been told what a replica lacks, and a new disk arrives with the next run.
       const lacking = adjustments.filter(needsConsent);
@@ -115,6 +104,26 @@ export function guestFindings(
       },
     ];
   });
+}
+
+function disabledJobFinding(
+  members: InspectedCluster["members"],
+  { home, title }: GuestSetup,
+  { id, kind, guest, target }: ReplicationJob,
+  syncedMs: number,
+): Omit<Finding, "members"> {
+  return {
+    id: "replication-disabled",
+    // A short pause is usually deliberate.
+    level: isRecent(syncedMs, clock.now(), DAY_MS) ? "advice" : "danger",
+    what: `replication job ${id} of ${title} is disabled, and its replica is from ${utcTime(syncedMs)} UTC`,
+    why: `If ${home} fails, all changes since then are lost.`,
+    fix: runAdvice(
+      members,
+      target,
+      `on ${home}: ${propertiesOf(kind).hasProxmoxJobs ? `pvesr enable ${id}` : `tailmox replicate ${guest} ${target}`} (its next run overwrites the replica)`,
+    ),
+  };
 }
 
 export function weightOf(

@@ -113,6 +113,9 @@ test("a disabled job is advice on the first day, and a danger afterwards", () =>
     for (const snapshot of sim.node("pve2").volumes.get("rpool/data/vm-100-disk-0")?.snapshots ?? [])
       Object.assign(snapshot, { name: `__replicate_100-0_${sim.seconds - 25 * 3_600}__` });
     expect(await findings(sim, /disabled/)).toMatchObject([{ ...disabled, level: "danger" }]);
+    // A lack of memory on the target is only advice, and must not hide it.
+    append(sim, CONFIG, "memory: 12000\n");
+    expect(await findings(sim, /disabled/)).toMatchObject([{ ...disabled, level: "danger" }]);
   }));
 
 test("nobody is told to enable the job that a failover has paused", () =>
