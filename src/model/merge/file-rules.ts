@@ -1,15 +1,19 @@
 /** Decides what happens to each file that a discarded side has changed. These are the rules that involve several files. */
 
+import { stateError } from "../../host/state-file.ts";
 import { isJobFile } from "../../pve/files/job-files.ts";
 import { type PveFiles, storageOfSecret } from "../../pve/files/pve-files.ts";
 import { parseSections } from "../../pve/files/section-file.ts";
 import { parseGuestConfig } from "../../pve/guests/config.ts";
 import { isSameGuest } from "../../pve/guests/identity.ts";
 import { isSameApartFromMeta } from "../../pve/guests/uid.ts";
+import { failoversIn } from "../records/failover-file.ts";
+import { FAILOVERS_FILE, FAILOVERS_STATE } from "../records/failover-format.ts";
+import { isOpen } from "../records/failovers.ts";
 import { type GuestObstacle, guestObstacles, isWithheld } from "./guests.ts";
 import { mergeFile, mergeMovedGuest } from "./merge-file.ts";
 import { type DiscardedChanges, guestOf, isWrittenByServices, type Present } from "./paths.ts";
-import { withoutGuests } from "./references.ts";
+import { withoutGuests, withoutRecords } from "./references.ts";
 import { withoutSecretsOf } from "./second-factors.ts";
 import { removedIn } from "./users.ts";
 
@@ -54,7 +58,9 @@ export function planFiles(
     // What that side says about these guests is taken out of both of its versions, so that it is no change.
     const withheld = new Set(guests.filter((one) => isWithheld(one, path)).map(({ id }) => id));
     if (isJobFile(path)) for (const id of unmoved) withheld.add(id);
-    const [before, after] = [base, lost].map((files) => withoutGuests(path, files.get(path), withheld));
+    const [before, after] = [base, lost]
+      .map((files) => withoutGuests(path, files.get(path), withheld))
+      .map((text) => (path === FAILOVERS_PATH ? withoutPausing(text, base.get(path), unmoved) : text));
     const { text, hasConflict, entries } = mergeFile(path, before, after, current);
     return {
       text:
@@ -75,6 +81,22 @@ export function planFiles(
     .sort((one, other) => rank(one) - rank(other))
     .map((path): FileMerge => ({ path, lost: lost.get(path), apply: (current) => apply(path, current) }));
   return [...guests.flatMap((one) => (isSkipped(one) ? [] : planGuest(one, changes, present))), ...files];
+}
+
+const FAILOVERS_PATH = FAILOVERS_FILE.slice("/etc/pve/".length);
+
+/**
+ * Leaves out the records that had paused these guests' jobs before the split. If the discarded side's end of such a record
+ * were applied without its change to the jobs, nothing would ever enable them again.
+ */
+function withoutPausing(text: string | undefined, base: string | undefined, guests: readonly string[]) {
+  if (text === undefined || guests.length === 0 || (base && stateError(FAILOVERS_STATE, base))) return text;
+  const pausing = failoversIn(base).records.filter(
+    (one) => guests.includes(one.guest) && isOpen(one) && one.jobs.length > 0,
+  );
+  return withoutRecords(text, (record) =>
+    pausing.some(({ guest, takenMs }) => record.get("guest") === guest && record.get("takenMs") === takenMs),
+  );
 }
 
 function planGuest(

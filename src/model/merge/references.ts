@@ -26,7 +26,9 @@ export function withoutGuests(
     return editSections(text, ({ id }) => (isGone(id) ? undefined : {})) || undefined;
   if (path === "jobs.cfg" || path === "ha/rules.cfg")
     return editSections(text, (one) => withoutListed(one, isGone)) || undefined;
-  return /^tailmox-[\w-]+\.json$/.test(path) ? withoutRecords(text, isGone) : text;
+  return /^tailmox-[\w-]+\.json$/.test(path)
+    ? withoutRecords(text, (record) => isGone(`${record.get("guest")}`))
+    : text;
 }
 
 /** A job or a rule is dropped with its last guest. */
@@ -41,9 +43,12 @@ function withoutListed(section: Section, isGone: (id: string) => boolean): Secti
   return edit;
 }
 
-function withoutRecords(text: string, isGone: (id: string) => boolean): string {
+export function withoutRecords(
+  text: string,
+  isGone: (record: ReadonlyMap<string, unknown>) => boolean,
+): string {
   const fields = [...fieldsOf(parseJson(text))];
-  const stays = (record: unknown) => !isGone(`${fieldsOf(record).get("guest")}`);
+  const stays = (record: unknown) => !isGone(fieldsOf(record));
   const rest = fields.map(([name, value]) => [name, Array.isArray(value) ? value.filter(stays) : value]);
   return Bun.deepEquals(rest, fields) ? text : `${JSON.stringify(Object.fromEntries(rest))}\n`;
 }
