@@ -25,7 +25,14 @@ import { type Failback, formatFailback, needsRestart, withMoves } from "./failba
 import { formatFullCopy, fullCopyNotes, type Route } from "./full-copy.ts";
 import { readMachine, whyNotLive } from "./live.ts";
 import { findWiring, hasPendingLan, needsRepair, type Wiring } from "./plan-cards.ts";
-import { assertHasOrigins, assertMayLeaveHa, assertMayMigrate, disabledJob, refuseAll } from "./refusals.ts";
+import {
+  assertHasOrigins,
+  assertMayLeaveHa,
+  assertMayMigrate,
+  assertNotAwaitingStart,
+  disabledJob,
+  refuseAll,
+} from "./refusals.ts";
 import { assertKeepsRouting } from "./router.ts";
 import type { SpaceClaim } from "./space.ts";
 import { findTransport, handoverNotes, onTargetStorages, type Transport } from "./transport.ts";
@@ -253,6 +260,7 @@ async function findMigration(
     readMachine(target),
   ]);
   const staysOff = !runs && !unfinished;
+  if (staysOff) await assertNotAwaitingStart(guest, source);
   const found = await destination.failbackOf(guest);
   const pending = unfinished?.way === "restart" ? "it may still be shutting down" : undefined;
   // Which of its disks have to be moved after the migration is known only with the transport.

@@ -6,12 +6,13 @@ import { hasIndependentSnapshots } from "../../model/disks/names.ts";
 import { assertNoOlderNodes } from "../../model/disks/thin/refusals.ts";
 import { readFailovers } from "../../model/records/failover-file.ts";
 import { isRestorePoint, nameOf, type SavedDisk } from "../../model/records/failovers.ts";
-import { disksOf, snapshotNames, volumesOf } from "../../pve/guests/config.ts";
+import { disksOf, isSet, snapshotNames, volumesOf } from "../../pve/guests/config.ts";
 import type { GuestSetup } from "../../pve/guests/guest.ts";
 import { datasetIn, otherPoolsOf } from "../../pve/guests/storage.ts";
 import type { ClusterConfig, PveNode } from "../../pve/nodes.ts";
 import { jobsOf, type ReplicationJob } from "../../pve/replication/jobs.ts";
 import { isThin } from "../../storage/volume-names.ts";
+import { readProxmoxStart } from "../no-quorum/boot-order.ts";
 import { isLinkedClone } from "./live.ts";
 
 /** Throws E_MOVE for a migration that would overwrite data, or would fail only after the guest has been shut down. */
@@ -55,6 +56,20 @@ export async function assertHasUnusedDisks(
       );
   }
   refuseAll(guest, errors);
+}
+
+/**
+ * A guest that is off only because its node has yet to start it would stay off on the target, which starts its guests only
+ * at its own boot. Throws E_MOVE.
+ */
+export async function assertNotAwaitingStart(guest: GuestSetup, source: PveNode): Promise<void> {
+  if (guest.ha !== undefined || !isSet(guest, "onboot") || (await readProxmoxStart(source)) !== "pending")
+    return;
+  throw refusal(
+    guest,
+    `${source.name} has booted, and has yet to start it`,
+    `wait until it runs, and try again. To see what it waits for, on ${source.name}: systemctl list-jobs`,
+  );
 }
 
 /** An older tailmox cannot read the record in which a stopped guest's state in HA is kept. Throws E_MOVE. */
