@@ -8,6 +8,7 @@ import { historyOf } from "../../sim/histories/seeds.ts";
 import { moveConfig } from "../../sim/programs/guests.ts";
 import { simulate } from "../../sim/simulator.ts";
 import { createLv, lvsOn } from "../../sim/thin-pools.ts";
+import { failover } from "../guests/failover/on-simulator.ts";
 
 const FOUND: Record<string, History> = {
   "a guest that was moved to its replica by hand runs again after the advice of doctor": {
@@ -18,6 +19,12 @@ const FOUND: Record<string, History> = {
   "no snapshot keeps growing after the failed node has been removed": historyOf(22),
   "nor does one that the node has taken itself for a failback": historyOf(235),
   "a node does not leave in the middle of a migration": historyOf(216),
+  "no sync is left of a guest that was deleted after its failover": {
+    nodes: 4,
+    homeNodes: 2,
+    guests: [{ kind: "ct", replicas: 2 }],
+    events: ["crash", "failover", "delete a guest"],
+  },
   // These are slow, so only the long run plays them.
   ...(process.env.TAILMOX_FAULTS && {
     "no base stays for a node that HA has taken out of the job": historyOf(102),
@@ -40,4 +47,19 @@ test("the replica outlasts the job of a guest that has only its cloud-init drive
     node.write(THIN_JOBS_FILE, undefined);
     await sim.wait(120_000);
     expect(lvsOn(node).join()).toContain("tmx_vm-100-disk-0_sync-");
+  }));
+
+test("only the saved disk stays on the failed node if the guest has been deleted since its failover", () =>
+  simulate({ storage: "thin" }, async (sim) => {
+    await sim.addGuest("100", { replicas: ["pve2"] });
+    const [unsynced] = sim.write("100");
+    await sim.crash("pve1");
+    await sim.run("pve2", failover());
+    const node = sim.node("pve2");
+    await sim.exec(node, node.system, ["qm", "stop", "100"]);
+    await sim.exec(node, node.system, ["qm", "destroy", "100", "--purge"]);
+    await sim.boot("pve1");
+    await sim.wait(180_000);
+    expect(lvsOn(sim.node("pve1"))).toEqual([expect.stringMatching(/^pve\/kept-100-/)]);
+    expect(sim.whereIs(unsynced)).toEqual([expect.stringMatching(/^pve1:.*kept-100-/)]);
   }));

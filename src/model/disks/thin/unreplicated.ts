@@ -32,7 +32,7 @@ import {
 } from "../unreplicated.ts";
 import type { SavedScope, Scope } from "../volume.ts";
 import { presentHistory } from "./history.ts";
-import { DAMAGED_TAG, replicaIn, unfinishedIn, versionName, versionsIn } from "./layout.ts";
+import { DAMAGED_TAG, fieldsOf, replicaIn, unfinishedIn, versionName, versionsIn } from "./layout.ts";
 import { readScope, readThin, type ThinNode } from "./pools.ts";
 import { PROMOTING_PREFIX } from "./promote.ts";
 import { assertUnused, type Fork, keepSnapshots, keepVolume, savedOn } from "./saved.ts";
@@ -223,6 +223,7 @@ export async function turnIntoReplica(
   failover: Failover,
 ): Promise<void> {
   const { guest } = failover;
+  if (!config.homes.has(guest)) return retireOfDeleted(failed, failover);
   const job = findJob(config, { guest, target: failed.name });
   if (!home || job?.kind !== "thin" || job.isEnabled) return;
   const replica = replicaOn(await readThin(failed), guest);
@@ -235,6 +236,18 @@ export async function turnIntoReplica(
     .flatMap(({ volid }) => datasetIn(config.storages, volid) ?? []);
   if (names.some((name) => !replica?.disks.some(({ volume }) => volume === name)))
     await cluster.replication.scheduleNow(home, job.id);
+}
+
+/**
+ * No job will ever replace the syncs of a deleted guest, so they would hold its space even after its saved disks have
+ * been deleted. They go only if those disks continue the newest of them, and therefore have all of its data.
+ */
+async function retireOfDeleted(node: PveNode, record: SavedScope): Promise<void> {
+  const store = await readStore(node);
+  const saved = savedOn(node.name, store, record).flatMap(({ dataset }) => store.volumes.get(dataset) ?? []);
+  const replica = replicaIn(store.lvs, record.guest);
+  if (replica?.disks.every(({ lv }) => saved.some((disk) => areLinked(lvOf(lv), disk))))
+    await retireVersions(node, record, [replica.history]);
 }
 
 /** Whether the guest that has the VMID now does not continue the node's replica. */
@@ -259,17 +272,29 @@ export async function setAside(node: PveNode, record: SavedScope, volumes: reado
     await snapshotLvs(node, [{ name: store.lvNameOf(name), origin, as: "sealed", tags }]);
   }
   const after = await readStore(node);
-  const saved = savedOn(node.name, after, record).map(({ dataset }) => dataset);
-  const tags = saved.flatMap((name) => after.volumes.get(name)?.tags ?? []);
+  const histories = savedOn(node.name, after, record)
+    .flatMap(({ dataset }) => after.volumes.get(dataset) ?? [])
+    .flatMap((lv) => fieldsOf(lv).history ?? []);
+  await retireVersions(node, record, histories);
+}
+
+/** Gives the restore points of these histories to the saved data, and deletes their other versions. */
+async function retireVersions(
+  node: PveNode,
+  record: SavedScope,
+  histories: readonly string[],
+): Promise<void> {
+  const store = await readStore(node);
+  const saved = savedOn(node.name, store, record).map(({ dataset }) => dataset);
   // The replica is last, so that no older sync takes its place after an interruption.
-  const old = [...unfinishedIn(after.lvs, record.guest), ...versionsIn(after.lvs, record.guest)].filter(
-    ({ history }) => tags.includes(`tmx.history=${history}`),
+  const old = [...unfinishedIn(store.lvs, record.guest), ...versionsIn(store.lvs, record.guest)].filter(
+    ({ history }) => histories.includes(history),
   );
   const isKept = ({ kind }: StoredVersion, { isPartial, volume }: StoredDisk) =>
     kind === "point" && !isPartial && saved.includes(savedName(record, volume));
   for (const version of old)
     for (const { volume, lv } of version.disks.filter((disk) => isKept(version, disk)))
-      await renameLv(node, lvOf(lv), after.lvNameOf(versionName(savedName(record, volume), version.name)));
+      await renameLv(node, lvOf(lv), store.lvNameOf(versionName(savedName(record, volume), version.name)));
   await deleteVersion(
     node,
     ...old.map((one) => ({ ...one, disks: one.disks.filter((disk) => !isKept(one, disk)) })),
