@@ -14,7 +14,7 @@ import type { Database } from "./database.ts";
 import { HARDWARE } from "./programs/node-facts.ts";
 import { assertContent, assertEnabledOn, directoryOf, isShared, sectionOf } from "./storage-config.ts";
 import { assertActive } from "./storage-status.ts";
-import { datasetOf, kindOf } from "./storages.ts";
+import { datasetOf, findVolume, kindOf } from "./storages.ts";
 import { mapped } from "./thin-migration.ts";
 import { Exit, type SimNode } from "./world.ts";
 
@@ -151,5 +151,7 @@ export function assertMigratable(source: SimNode, target: SimNode, id: string, o
     assertContent(target, to, isContainer ? "rootdir" : "images");
     if (ownerOf(volid) !== id)
       refuse(`can't migrate local disk '${volid}': owned by other guest (owner = ${ownerOf(volid)})`);
+    if (!isCdrom && kindOf(source, volid) && !findVolume(source, volid))
+      refuse(`can't migrate local disk '${volid}': the volume does not exist`);
   }
 }

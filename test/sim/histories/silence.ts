@@ -11,7 +11,8 @@ import type { Setup } from "./setup.ts";
  * Silence means protected. The owner walks away from whatever a history has left, and only reads the messages.
  *
  * 1. A guest that has been worse protected than promised for a day has been named in a message. A replication job is
- *    that promise, and the disks decide whether it was kept.
+ *    that promise, and the disks decide whether it was kept. While it has a current replica at another site, it is
+ *    enough to name the node of a further replica that is off.
  * 2. Once the cluster is healthy again, no alert stays open, and one node sends the weekly report and nothing else.
  */
 export class Silence {
@@ -31,7 +32,7 @@ export class Silence {
     if (!sim.nodes.some(isMember)) return;
     const told = this.routine.monitors.sent.map(({ title, text }) => `${title}\n${text}`).join("\n");
     for (const id of before) {
-      const shortfall = this.shortfallOf(id, writes.get(id) ?? []);
+      const shortfall = this.shortfallOf(id, writes.get(id) ?? [], told);
       if (shortfall === undefined) continue;
       if (!new RegExp(`(?<![\\w.-])${id}(?![\\w-]|\\.\\d| %)`).test(told))
         throw new Error(`no message names guest ${id}, although ${shortfall}:\n${told}`);
@@ -93,7 +94,7 @@ export class Silence {
     return this.setup.sim.nodes.filter(({ name }) => names.includes(name));
   }
 
-  private shortfallOf(id: string, writes: readonly string[]): string | undefined {
+  private shortfallOf(id: string, writes: readonly string[], told: string): string | undefined {
     const { sim } = this.setup;
     const owner = this.ownerOf(id);
     const absences = sim.nodes.filter(isMember).map((node) => node.db.files.get(PLANNED_ABSENCE_STATE.path));
@@ -103,7 +104,13 @@ export class Silence {
     if (!owner.isOn) return `its node ${owner.name} is off`;
     const [first] = writes.filter((write) => write.endsWith(owner.name));
     const has = ({ name }: SimNode) => sim.whereIs(first).some((place) => place.startsWith(`${name}:`));
-    const lacking = targets.find((node) => !node.isOn || (first !== undefined && has(owner) && !has(node)));
+    const isCurrent = (node: SimNode) => first === undefined || !has(owner) || has(node);
+    const isSafeOffsite = targets.some(
+      (node) => node.isOn && node.site.id !== owner.site.id && isCurrent(node),
+    );
+    const lacking = targets.find((node) =>
+      node.isOn ? !isCurrent(node) : !(isSafeOffsite && told.includes(`${node.name} is unreachable`)),
+    );
     return lacking && `${lacking.name} ${lacking.isOn ? "lacks its data of a day ago" : "is off"}`;
   }
 }

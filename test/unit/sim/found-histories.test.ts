@@ -304,6 +304,42 @@ const FOUND: Record<string, History> = {
       { kind: "failback --undo", node: 2, other: 4, guest: 0, seconds: 4, run: "wait" },
     ],
   },
+  "a guest that was moved by hand to a node without its second disk cannot be migrated from there": {
+    nodes: 2,
+    qdevice: "at home",
+    guests: [{ kind: "unreplicated disk", replicas: 1 }],
+    events: ["partition", "move all by hand", "heal", "crash", "boot", "wait", "migrate by hand"],
+  },
+  "recover --put-back does not close a record whose job it leaves disabled": {
+    nodes: 3,
+    homeNodes: 2,
+    guests: [{ kind: "ha", replicas: 1 }],
+    settings: { everyS: 300, auto: true },
+    events: [
+      "partition",
+      { kind: "failover", other: 7, seconds: 150 },
+      { kind: "add a user", node: 5, seconds: 1 },
+      ...(["back up the roots", "force quorum", "database gets ahead"] as const),
+      { kind: "heal", seconds: 1 },
+      ...(["failback", "restore config.db", "partition"] as const),
+      { kind: "force quorum", node: 3, seconds: 150 },
+      "database gets ahead",
+    ],
+  },
+  "a guest is not migrated away from the start that its node's boot still owes it": {
+    nodes: 3,
+    homeNodes: 2,
+    startMode: "all",
+    guests: [{ kind: "shared", replicas: 1 }, ...ROUTER],
+    events: ["crash", "site gets power", { kind: "migrate", node: 7, other: 5 }],
+  },
+  "it is enough to name the node of a second replica that is off": {
+    nodes: 3,
+    homeNodes: 2,
+    watched: true,
+    guests: [{ kind: "vm", replicas: 2 }],
+    events: [{ kind: "crash", node: 7, other: 1 }],
+  },
   // These depend on the exact timing of their seeds.
   "a second failover from a node keeps the record of the disks that the first one left there":
     historyOf(9618),
