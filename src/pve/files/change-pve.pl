@@ -23,7 +23,9 @@ sub same { my ($one, $other) = @_; defined $one ? defined $other && $one eq $oth
 
 sub fill {
   my ($file, $text) = @_;
-  (syswrite($file, $text) // -1) == length $text && close $file or die "$!\n";
+  # A short write sets no error. Writing the rest does.
+  for (my $done = 0; $done < length $text;) { $done += syswrite($file, $text, length($text) - $done, $done) || die "$!\n" }
+  close $file or die "$!\n";
 }
 
 sub acquire {

@@ -37,8 +37,11 @@ sub write_at {
     my ($device, $at, $data) = @_;
     my ($length, $start) = (length $data, $own_buffer->{start});
     substr($own_buffer->{bytes}, $start, $length, $data);
-    my $written = sysseek($device->{handle}, $at, 0) && syswrite($device->{handle}, $own_buffer->{bytes}, $length, $start);
-    write_failed($device) if ($written // 0) != $length;
+    sysseek($device->{handle}, $at, 0) or write_failed($device);
+    # A short write sets no error. Writing the rest does.
+    for (my $done = 0; $done < $length;) {
+        $done += syswrite($device->{handle}, $own_buffer->{bytes}, $length - $done, $start + $done) || write_failed($device);
+    }
 }
 
 sub write_failed {

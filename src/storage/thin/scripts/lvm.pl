@@ -13,12 +13,21 @@ sub main {
     $ENV{PATH} .= ':/usr/sbin:/sbin';
     $ENV{LVM_SUPPRESS_FD_WARNINGS} = 1;
     $SIG{$_} = sub { $was_interrupted = 1; die "it was interrupted\n" } for qw(TERM INT HUP PIPE);
-    my $has_worked = eval { $work->(@ARGV); STDOUT->flush or die "cannot write the output: $!\n" };
+    my $has_worked = eval { $work->(@ARGV); flush_checked(\*STDOUT, 'the output'); 1 };
     my $error = $@;
     $SIG{$_} = sub { } for qw(TERM INT HUP PIPE);
     eval { $_->(); 1 } or print STDERR $@ for reverse @cleanups;
     print STDERR $error;
     POSIX::_exit($has_worked ? 0 : $failure_status);
+}
+
+# Perl also flushes when a buffer is full and before each fork, and drops what it could not write then. Only `close`
+# brings the error of that write back into `$!` (docs/dev/facts/hosts.md#failed-writes-in-perl).
+sub flush_checked {
+    my ($handle, $what) = @_;
+    return if $handle->flush && !$handle->error;
+    close($handle);
+    die "cannot write $what: $!\n";
 }
 
 sub run_lvm {
@@ -42,7 +51,7 @@ sub lvm {
 # The command therefore shares no session, pipe or cgroup with this process, which may be killed at any time.
 sub run_shielded {
     my ($config, $program, @arguments) = @_;
-    open(my $output, '+>', undef) or die "cannot create a temporary file: $!\n";
+    my $output = file_in_memory();
     my $pid = child(sub {
         POSIX::setsid();
         open(STDIN, '<', '/dev/null') && open(STDOUT, '>', '/dev/null') && open(STDERR, '>&', $output) or die "$!\n";
@@ -54,6 +63,13 @@ sub run_shielded {
     return if $? == 0;
     seek($output, 0, 0);
     die join('', map { s/^ +//r } <$output>) || "$program gave no reason\n";
+}
+
+# On a full root file system, a file in /tmp would lose the reason for which a command has failed.
+sub file_in_memory {
+    local $ENV{TMPDIR} = '/run';
+    open(my $file, '+>', undef) or die "cannot create a temporary file: $!\n";
+    return $file;
 }
 
 sub child {

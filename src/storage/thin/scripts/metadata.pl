@@ -115,7 +115,8 @@ sub changed_ranges {
         store_ranges($file, $metadata, $from, $common, $volume, $base);
         store_ranges($file, $metadata, max($from, $common), $volume->{size}, $volume);
     });
-    $file->flush && !$file->error && seek($file, 0, 0) or die "cannot write to /var/tmp: $!\n";
+    flush_checked($file, 'to /var/tmp');
+    seek($file, 0, 0) or die "cannot read from /var/tmp: $!\n";
     return sub {
         defined read($file, my $range, 16) or die "cannot read from /var/tmp: $!\n";
         return unpack('Q2', $range);
