@@ -144,9 +144,12 @@ export const overrides: Record<string, Program> = {
     const { total, used, type, source } = fileSystemOf(node, `${path}/.`);
     return `Avail 1B-blocks Type Filesystem\n${Math.round(total - used)} ${Math.round(total)} ${type} ${source}\n`;
   },
-  "mount-archives.sh"({ node, args: [device = "", path] }) {
+  "mount-archives.sh"({ node, args: [device = "", path, zeroing] }) {
     if (isBackingUp(node)) throw new Exit("a backup is running");
-    if (!lvOn(node, device.replace("/dev/", "")).lv.isActive) throw new Exit(`${device} does not exist`);
+    const { lv } = lvOn(node, device.replace("/dev/", ""));
+    if (!lv.isActive) throw new Exit(`${device} does not exist`);
+    if (zeroing !== (node.thinPools.get(lv.pool)?.zeroes ? "zeroing" : "not-zeroing"))
+      throw new Error(`the pool of ${device} is not ${zeroing}`);
     if (mountedVolumeOf(node)) return "";
     const files = node.find(ARCHIVES_PATH).map((one) => [one, readLarge(node, one) ?? { bytes: 0 }] as const);
     removeLarge(node, COPIES_PATH);

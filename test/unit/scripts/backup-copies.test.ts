@@ -1,4 +1,8 @@
 import { expect, test } from "bun:test";
+import { execFileSync } from "node:child_process";
+import { mkdtempSync, rmSync, statSync, truncateSync, writeFileSync } from "node:fs";
+import { tmpdir } from "node:os";
+import { join } from "node:path";
 import { runScript } from "./sandbox.ts";
 
 const DUMP = "@ARCHIVES@";
@@ -66,8 +70,12 @@ const BEFORE = {
   "etc/fstab": FSTAB,
   [`${PATH}/dump/archive`]: "data",
 };
-const mount = (programs: Record<string, string> = {}, files: Record<string, string> = BEFORE) =>
-  runScript("model/disks/thin/mount-archives.sh", ["/dev/pve/tailmox-backups", `/${PATH}`], {
+const mount = (
+  programs: Record<string, string> = {},
+  files: Record<string, string> = BEFORE,
+  pool = "zeroing",
+) =>
+  runScript("model/disks/thin/mount-archives.sh", ["/dev/pve/tailmox-backups", `/${PATH}`, pool], {
     files,
     programs: {
       ...Object.fromEntries(
@@ -129,3 +137,37 @@ test("a second run only deletes what the first has left", () => {
   expect(calls.map((call) => call.split(" ")[0])).toEqual(["flock", "blkid", "mountpoint"]);
   expect(Object.keys(files).filter((name) => name.startsWith(PATH))).toEqual([`${PATH}/dump/archive`]);
 });
+
+/** Runs the script's mkfs on a sparse file of 200 GiB. */
+function formatted(pool: string) {
+  const call = mount({}, BEFORE, pool).calls.find((one) => one.startsWith("mkfs.ext4")) ?? "";
+  const directory = mkdtempSync(join(tmpdir(), "tailmox-archives-"));
+  try {
+    const image = join(directory, "image");
+    writeFileSync(image, "");
+    truncateSync(image, 200 * 2 ** 30);
+    // After a discard, mke2fs knows that a file reads as zeros, but not that a thin volume does. -K leaves it out.
+    execFileSync("/sbin/mkfs.ext4", ["-K", ...call.split(" ").slice(1, -1), image], { stdio: "pipe" });
+    const dump = execFileSync("/sbin/dumpe2fs", [image], { stdio: "pipe", maxBuffer: 2 ** 24 }).toString();
+    const field = (name: string) => Number(new RegExp(`^${name}: +(\\d+)`, "m").exec(dump)?.[1]);
+    const uncleared = dump.match(/^Group \d+:(?!.*ITABLE_ZEROED)/gm)?.length ?? 0;
+    return {
+      mib: (512 * statSync(image).blocks + 4096 * field("Total journal blocks")) / 2 ** 20,
+      clearedLaterMib: (4096 * uncleared * field("Inode blocks per group")) / 2 ** 20,
+      inodes: field("Inode count"),
+      canGrow: dump.includes("resize_inode"),
+    };
+  } finally {
+    rmSync(directory, { recursive: true });
+  }
+}
+
+test("an empty volume stays small once its journal is used, and has inodes for a container's files", () => {
+  const { mib, ...rest } = formatted("zeroing");
+  expect(mib).toBeLessThan(50);
+  expect(rest).toEqual({ clearedLaterMib: 0, inodes: 3_276_800, canGrow: true });
+}, 60_000);
+
+test("in a pool that shows old data in new chunks, the kernel still clears the inode tables", () => {
+  expect(formatted("not-zeroing").clearedLaterMib).toBe(800);
+}, 60_000);

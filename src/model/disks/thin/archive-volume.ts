@@ -68,7 +68,8 @@ function stepFor(node: Host, pool: ThinPool): Step {
     async do() {
       if (!findLv((await listThin(node)).lvs, lv))
         await createLv(node, pool, { name: NAME, tags: [NAME], as: "disk", sizeBytes: pool.sizeBytes });
-      const argv = ["sh", "-c", script, "tailmox", `/dev/${lvPath(lv)}`, COPIES_PATH] as const;
+      const zeroing = pool.isZeroing ? "zeroing" : "not-zeroing";
+      const argv = ["sh", "-c", script, "tailmox", `/dev/${lvPath(lv)}`, COPIES_PATH, zeroing] as const;
       await node.change({ what: title, undo: "see tailmox help backups" }, (writer) =>
         runOrThrow(writer, argv, failure, { timeoutMs: 6 * 3_600_000 }),
       );

@@ -1,8 +1,8 @@
-# Usage: DEVICE PATH
+# Usage: DEVICE PATH zeroing|not-zeroing
 # Moves the archives below PATH onto a thin volume, and mounts that there for good. It can be repeated after any
 # interruption. The archives are copied first, so Proxmox lists them until the very end.
 set -eu
-device=$1 path=$2
+device=$1 path=$2 pool=$3
 
 exec 9>>/var/run/vzdump.lock
 flock -n 9 || { echo "a backup is running" >&2; exit 1; }
@@ -14,7 +14,12 @@ status=0
 blkid -p "$device" >/dev/null || status=$?
 case $status in
 0) ;;
-2) mkfs.ext4 -q -m 0 -i 65536 "$device" ;;
+2)
+  # The default journal and the clearing of the inode tables would take space in the pool. The inodes themselves are
+  # needed, because vzdump copies a container's files here (docs/dev/facts/lvm-thin.md#an-empty-ext4).
+  if [ "$pool" = zeroing ]; then is_clear=1; else is_clear=0; fi
+  mkfs.ext4 -q -m 0 -i 65536 -J size=32 -E "assume_storage_prezeroed=$is_clear" "$device"
+  ;;
 *) exit 1 ;;
 esac
 
