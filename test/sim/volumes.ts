@@ -78,6 +78,8 @@ export interface LvState {
   isActive: boolean;
   isReadOnly: boolean;
   skipsActivation: boolean;
+  /** Whether `--setautoactivation n` keeps `vgchange -aay` from activating it. */
+  staysOffAtBoot?: boolean;
   /** The processes other than guests that have opened it. */
   readonly users: Set<Process>;
 }

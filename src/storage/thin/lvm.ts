@@ -1,7 +1,9 @@
 /** Changes of thin volumes. Each function is one change and one round trip, and throws what `thinFailure` returns. */
 
+import { obstacleOf } from "../../errors.ts";
 import type { Action } from "../../host/gate.ts";
 import type { Argv, Host } from "../../host/host.ts";
+import { unix } from "../../host/unix-text.ts";
 import { type LvName, lvPath } from "./list.ts";
 import { nameTags, storedName } from "./names.ts";
 import { RUN_LVM, thinFailure } from "./programs.ts";
@@ -11,19 +13,28 @@ interface NewLv {
   readonly tags?: readonly string[];
   /**
    * A "sealed" volume is read-only and a "scratch" volume is writable. Both are inactive, also after a boot. A "disk" is
-   * writable and active, like one that Proxmox has allocated.
+   * writable and active, like one that Proxmox has allocated. So is a "host" volume, which every boot activates too.
    */
-  readonly as: "sealed" | "scratch" | "disk";
+  readonly as: "sealed" | "scratch" | "disk" | "host";
 }
 
-const FLAGS = { sealed: ["-pr", "-ky"], scratch: ["-prw", "-ky"], disk: ["-prw", "-kn"] };
+const FLAGS = {
+  sealed: ["-pr", "-ky"],
+  scratch: ["-prw", "-ky"],
+  disk: ["-prw", "-kn"],
+  host: ["-prw", "-kn"],
+};
 
 /**
  * Takes snapshots back to back. They inherit no tags. After a power failure in this call, LVM may list a snapshot that
  * it only takes later, so one of a disk in use needs a provisional name (docs/dev/facts/lvm-thin.md#power-failures).
  */
-export function snapshotLvs(host: Host, snapshots: readonly NewSnapshot[]): Promise<void> {
-  return change(host, snapshots.map(snapshotArgv));
+export async function snapshotLvs(host: Host, snapshots: readonly NewSnapshot[]): Promise<void> {
+  await change(host, snapshots.map(snapshotArgv));
+  await leaveToProxmox(
+    host,
+    snapshots.flatMap(({ as, origin, name }) => (as === "disk" ? { vg: origin.vg, name } : [])),
+  );
 }
 
 /** The same as one command, for a caller that runs it while a guest stands still. */
@@ -38,14 +49,27 @@ function snapshotArgv(snapshot: NewSnapshot): Argv {
 }
 
 /** Creates an empty volume. LVM rounds its size up to whole extents. */
-export function createLv(
+export async function createLv(
   host: Host,
   pool: LvName,
   lv: NewLv & { readonly sizeBytes: number },
 ): Promise<void> {
-  return change(host, [
+  await change(host, [
     ["lvcreate", "-V", `${lv.sizeBytes}b`, ...creation(pool.vg, lv), "--thinpool", lvPath(pool)],
   ]);
+  if (lv.as === "disk") await leaveToProxmox(host, [{ vg: pool.vg, name: lv.name }]);
+}
+
+/**
+ * Keeps the boot from activating these guest disks, as Proxmox VE 9 does with its own, but not 8
+ * (docs/dev/facts/lvm-thin.md#activation-at-boot). The disks work either way, so a failure must not end a failover.
+ */
+async function leaveToProxmox(host: Host, disks: readonly LvName[]): Promise<void> {
+  if (disks.length === 0) return;
+  await obstacleOf(async () => {
+    if (unix(/^VERSION_CODENAME=bookworm$/m).test((await host.text("/etc/os-release")) ?? "")) return;
+    await change(host, [["lvchange", "--setautoactivation", "n", ...disks.map(lvPath)]]);
+  });
 }
 
 function creation(vg: string, { name, tags = [], as }: NewLv): string[] {
@@ -94,8 +118,9 @@ export function sealLv(host: Host, lv: Permitted): Promise<void> {
 }
 
 /** Makes any volume a "disk". */
-export function unsealLv(host: Host, lv: Permitted): Promise<void> {
-  return change(host, [
+export async function unsealLv(host: Host, lv: Permitted): Promise<void> {
+  await leaveToProxmox(host, [lv]);
+  await change(host, [
     ["lvchange", ...(lv.isReadOnly ? ["-prw"] : []), "-kn", lvPath(lv)],
     ["lvchange", "-ay", lvPath(lv)],
   ]);

@@ -68,6 +68,8 @@ function lvcreate(call: Call): string {
     return "";
   }
   const { name, permission, skip, snapshot, thinpool = "", virtualsize, addtag = [], paths } = parse(args);
+  if (args.includes("--setautoactivation"))
+    throw new Exit("  Command does not accept option: --setautoactivation.", 3);
   const [origin = ""] = paths;
   const skipsActivation = skip === undefined ? snapshot === true : skip === "y";
   const tags = [...new Set(addtag)];
@@ -86,7 +88,16 @@ function lvcreate(call: Call): string {
 }
 
 function lvchange({ node, args }: Call): string {
-  const { activate, ignoreSkip, permission, skip, addtag = [], deltag = [], paths } = parse(args);
+  const {
+    activate,
+    ignoreSkip,
+    permission,
+    skip,
+    setautoactivation,
+    addtag = [],
+    deltag = [],
+    paths,
+  } = parse(args);
   for (const path of paths.filter((one) => !node.thinPools.has(one))) {
     const { lv } = lvOn(node, path);
     if (permission && lv.isReadOnly === (permission === "r"))
@@ -94,6 +105,7 @@ function lvchange({ node, args }: Call): string {
     if (activate === "n") assertClosed(node, path);
     if (permission) lv.isReadOnly = permission === "r";
     if (skip) lv.skipsActivation = skip === "y";
+    if (setautoactivation) lv.staysOffAtBoot = setautoactivation === "n";
     // It succeeds even if it skips the activation.
     if (activate) lv.isActive = activate === "y" && (lv.isActive || ignoreSkip || !lv.skipsActivation);
     lv.tags = [...new Set([...lv.tags, ...addtag])].filter((tag) => !deltag.includes(tag));
@@ -281,11 +293,13 @@ export const programs: Record<string, Program> = {
   "mount-disk.sh"({ node, args: [device = "", folder] }) {
     const isThin = device.startsWith("/dev/");
     const data = isThin ? lvOn(node, device.replace("/dev/", "")).data : node.volumes.get(device)?.data;
+    if (isThin && !lvOn(node, device.replace("/dev/", "")).lv.isActive)
+      throw new Exit(`cannot open ${device}`);
     if (data?.includes(SPANNING_BTRFS)) return `not devices btrfs ${folder || device}\n`;
     if (!folder) return "";
     if (!isThin) return `at ${folder}\n`;
     const volume = lvOn(node, device.replace("/dev/", ""));
-    if (!volume.lv.isActive || volume.lv.isReadOnly) throw new Exit(`mount: cannot open ${device}`);
+    if (volume.lv.isReadOnly) throw new Exit(`mount: cannot open ${device}`);
     volume.data = ["journal", ...volume.data];
     return `at ${folder}\n`;
   },

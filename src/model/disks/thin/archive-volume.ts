@@ -67,7 +67,7 @@ function stepFor(node: Host, pool: ThinPool): Step {
     usually: "usually 10 s, and 1 min for each 5 GB of archives",
     async do() {
       if (!findLv((await listThin(node)).lvs, lv))
-        await createLv(node, pool, { name: NAME, tags: [NAME], as: "disk", sizeBytes: pool.sizeBytes });
+        await createLv(node, pool, { name: NAME, tags: [NAME], as: "host", sizeBytes: pool.sizeBytes });
       const zeroing = pool.isZeroing ? "zeroing" : "not-zeroing";
       const argv = ["sh", "-c", script, "tailmox", `/dev/${lvPath(lv)}`, COPIES_PATH, zeroing] as const;
       await node.change({ what: title, undo: "see tailmox help backups" }, (writer) =>

@@ -52,6 +52,8 @@ export async function cloneVolume(
     await snapshotLvs(node, [{ origin, name, tags, as: isMounted(clone) ? "scratch" : "disk" }]);
   }
   if (!isContainer || made?.isOpen) return true;
+  // The node has booted since an interrupted run made the clone.
+  if (made && !made.isActive) await setLvActive(node, made, true);
   await assertMountable(node, volume, { vg: origin.vg, name });
   await clearMmp(node, { vg: origin.vg, name });
   return true;
