@@ -20,6 +20,8 @@ interface DriverProperties {
   readonly replicatesOwnSnapshots: boolean;
   /** Snapshots depend on nothing. They then block no rollback, and stay when the guest goes back. */
   readonly hasIndependentSnapshots: boolean;
+  /** Each snapshot takes an entry in a list of a fixed size, so there is a limit to their number. */
+  readonly hasLimitedList: boolean;
 }
 
 const PROPERTIES: Readonly<Record<JobKind, DriverProperties>> = {
@@ -30,6 +32,7 @@ const PROPERTIES: Readonly<Record<JobKind, DriverProperties>> = {
     canHaStartReplica: true,
     replicatesOwnSnapshots: true,
     hasIndependentSnapshots: false,
+    hasLimitedList: false,
   },
   thin: {
     hasProxmoxJobs: false,
@@ -38,6 +41,7 @@ const PROPERTIES: Readonly<Record<JobKind, DriverProperties>> = {
     canHaStartReplica: false,
     replicatesOwnSnapshots: false,
     hasIndependentSnapshots: true,
+    hasLimitedList: true,
   },
 };
 

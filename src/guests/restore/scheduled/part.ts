@@ -10,6 +10,7 @@ import { clock } from "../../../host/clock.ts";
 import { mapPerNode } from "../../../host/limit.ts";
 import { isUnitBusy } from "../../../host/unit.ts";
 import type { Cluster } from "../../../model/cluster.ts";
+import { propertiesOn } from "../../../model/disks/properties.ts";
 import { readClusterFacts } from "../../../model/guests/cluster-facts.ts";
 import type { Part, PartContext } from "../../../model/parts/part.ts";
 import { backgroundStep, nodeObstacle, type ScheduledUnit } from "../../../model/parts/runner.ts";
@@ -24,7 +25,9 @@ import {
   troublesIn,
 } from "../../../model/records/restore-points.ts";
 import { BACKUP_COPIES, KEEP_DELETED, RESTORE_POINTS } from "../../../model/settings/keys.ts";
+import type { Retention } from "../../../model/settings/retention.ts";
 import type { Settings } from "../../../model/settings/settings.ts";
+import { disksWithAllPoints } from "../../../model/space/list.ts";
 import { nodesWithZfs } from "../../../model/storages/kinds.ts";
 import { NO_POINTS_TAG } from "../../../pve/guests/snapshots.ts";
 import { planBackups } from "../../backup-copies/promises.ts";
@@ -145,6 +148,7 @@ async function previewPoints({ cluster, settings }: PartContext): Promise<string
       (nodesWithZfs(config).length > 0 ? " On ZFS, a rollback there deletes the later ones." : ""),
     "The points take space on the guest's node and on the nodes with its replicas. They are not a backup, " +
       "because root on any node can delete all of them.",
+    ...describeListLimit(guests, retention),
     ...(surplus.length > 0
       ? [
           `!! This no longer keeps ${counted(surplus.length, "existing point")}. Each is deleted permanently within minutes.`,
@@ -168,6 +172,22 @@ async function previewPoints({ cluster, settings }: PartContext): Promise<string
         : [];
     }),
   ];
+}
+
+function describeListLimit(guests: readonly PointGuest[], { counts }: Retention): string[] {
+  const disks = guests
+    .flatMap((guest) => guest.disks)
+    .filter(({ dataset }) => dataset && propertiesOn([dataset]).hasLimitedList);
+  if (disks.length === 0) return [];
+  const points = [...counts.values()].reduce((sum, count) => sum + count, 0);
+  const most = disksWithAllPoints(points);
+  const room = most === 0 ? "no disk" : `about ${counted(most, "disk")}`;
+  const limit = `On LVM-thin, a node's list of volumes holds ${counted(points, "point")} each for ${room}, including replicas.`;
+  return disks.length > most
+    ? [
+        `!! ${limit} Your guests have ${disks.length}, so their oldest points may give way (tailmox help space).`,
+      ]
+    : [`${limit} With more, the oldest points give way.`];
 }
 
 /** It has the same words before and after setup has switched that setting on, so that setup need not ask again. */
