@@ -26,6 +26,7 @@ import { heartbeatFindings } from "./figures/finding.ts";
 import type { Figures } from "./figures/schema.ts";
 import type { Finding } from "./finding.ts";
 import { assessProtection } from "./guest-protection.ts";
+import { readInactivePools } from "./inactive-pools.ts";
 import { checkedAdvice, shadowedDiskFindings } from "./left-disks.ts";
 import { lostDiskFindings } from "./lost-disks.ts";
 import { readUnattachedDisks } from "./unattached-disks.ts";
@@ -33,11 +34,12 @@ import { readUnattachedDisks } from "./unattached-disks.ts";
 /** Asks the nodes once more, for at most `withinMs`, unless no guest is replicated or has its backups copied. */
 export async function readGuestFindings(
   cluster: Cluster,
-  { facts, shells }: Inspection,
+  inspection: Inspection,
   configs: GuestConfigs,
   withinMs: number,
 ): Promise<{ readonly findings: Finding[]; readonly figures?: Figures }> {
   if (configs.cluster.jobs.length + configs.cluster.backupCopies.length === 0) return { findings: [] };
+  const { facts, shells } = inspection;
   const nodes = await Promise.all(
     facts.members.map(async ({ name }) => {
       const shell = shells.get(name);
@@ -63,6 +65,7 @@ export async function readGuestFindings(
     ...backupFindings(facts, known),
     // A guest that runs on another node has a finding of its own, whose advice comes first.
     ...disklessFindings(configs, nodes).filter(({ guest }) => !running.some(({ id }) => id === guest)),
+    ...(await readInactivePools(inspection, configs.cluster.storages, nodes, withinMs)),
     ...lostDiskFindings(facts, { ...configs, nodes }),
     ...(await readUnattachedDisks(cluster, configs, nodes)),
     ...(late.length > 0 ? [unchecked(late)] : []),

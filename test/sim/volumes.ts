@@ -100,4 +100,10 @@ export interface ThinPool {
   isReserved: boolean;
   /** Its volumes are still listed, but none can be created or removed. */
   fault?: "failed" | "inactive" | undefined;
+  /** The data and the metadata of an inactive pool are active by themselves, and thin_check may have the latter open. */
+  parts?: "closed" | "open" | undefined;
+  /** thin_check fails, so an inactive pool stays so. */
+  isDamaged?: boolean;
+  /** An inactive pool lacks one of its disks. */
+  isPartial?: boolean;
 }

@@ -20,6 +20,8 @@ export interface LostDisks {
   readonly cause: "pool" | "volumes";
   /** Such as "the thin pool pve/data on pve1 has failed". */
   readonly what: string;
+  /** Its thin pool is not active, which `tailmox doctor --fix` may cure without any loss. */
+  readonly isInactive?: boolean;
   /** The volumes that its jobs replicate. */
   readonly names: readonly string[];
   /** The nodes to which they do. */
@@ -55,7 +57,8 @@ export function findLostDisks(
     const found = isOnThin ? onThin(storages, node, guest, names) : onZfs(node, names);
     if (!found || names.length === 0) return [];
     const about = { guest, names, targets: own.map(({ target }) => target) };
-    if (found.trouble) return [{ ...about, cause: "pool", what: found.trouble }];
+    if (found.trouble)
+      return [{ ...about, cause: "pool", what: found.trouble, isInactive: found.isInactive }];
     // A rollback or a restore removes the disks for a moment.
     if (found.hasAny || guest.settings.has("lock")) return [];
     return [{ ...about, cause: "volumes", what: `the disks are missing from the pool on ${node.name}` }];
@@ -70,7 +73,8 @@ function onThin(storages: Facts["storages"], node: NodeFacts, guest: GuestSetup,
     if (!pool) return `the thin pool of the storage ${shownName(storage)} is missing on ${node.name}`;
     return whyUnusable(pool, node.name) ?? [];
   });
-  return { trouble, hasAny: names.some((name) => thin.volumes.has(name)) };
+  const isInactive = names.some((name) => thin.pools.get(dirname(name))?.isActive === false);
+  return { trouble, isInactive, hasAny: names.some((name) => thin.volumes.has(name)) };
 }
 
 function onZfs({ name: node, datasets }: NodeFacts, names: readonly string[]) {
@@ -82,7 +86,7 @@ function onZfs({ name: node, datasets }: NodeFacts, names: readonly string[]) {
     (datasets.has(poolOf(absent))
       ? `the ZFS dataset ${absent} is missing on ${node}`
       : `the ZFS pool ${poolOf(absent)} on ${node} has failed or is not imported`);
-  return { trouble, hasAny: names.some((name) => datasets.has(name)) };
+  return { trouble, isInactive: false, hasAny: names.some((name) => datasets.has(name)) };
 }
 
 export function describeLost(lost: readonly LostDisks[]): string {
@@ -92,8 +96,11 @@ export function describeLost(lost: readonly LostDisks[]): string {
 /** For guests of one node. */
 export function lostAdvice(lost: readonly LostDisks[]): string {
   const ids = lost.map(({ guest }) => guest.id).join(" ");
+  const first = lost.some(({ isInactive }) => isInactive)
+    ? "first see whether tailmox doctor --fix can activate the pool, which loses no data. Otherwise, "
+    : "";
   return (
-    `to continue from the last sync, run on ${lost[0]?.targets[0]}: tailmox failover ${lost[0]?.guest.home} ${ids}. ` +
+    `${first}to continue from the last sync, run on ${lost[0]?.targets[0]}: tailmox failover ${lost[0]?.guest.home} ${ids}. ` +
     "For the repair of the pool and the way home, see: tailmox help failures"
   );
 }

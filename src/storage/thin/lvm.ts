@@ -130,6 +130,15 @@ export function setLvActive(host: Host, lv: LvName, isActive: boolean): Promise<
   return change(host, [["lvchange", ...(isActive ? ["-ay", "-K"] : ["-an"]), lvPath(lv)]]);
 }
 
+/** Deactivates a pool's parts, which LVM refuses while one is open, and then does what the boot would have done. */
+export function activatePool(host: Host, pool: LvName): Promise<void> {
+  return change(host, [
+    ["lvchange", "-an", `${lvPath(pool)}_tmeta`, `${lvPath(pool)}_tdata`],
+    ["lvchange", "-ay", lvPath(pool)],
+    ["vgchange", "-aay", pool.vg],
+  ]);
+}
+
 /** Removes volumes in this order. It fails at one that is in use or does not exist. */
 export function removeLvs(host: Host, lvs: readonly LvName[]): Promise<void> {
   const action: Action = { verb: "delete", object: lvs.map(lvPath).join(", "), isRoutine: lvs.every(isOurs) };

@@ -98,7 +98,10 @@ function lvchange({ node, args }: Call): string {
     deltag = [],
     paths,
   } = parse(args);
-  for (const path of paths.filter((one) => !node.thinPools.has(one))) {
+  for (const path of paths) {
+    if (activate === "y" && node.thinPools.has(path)) activatePool(node, path);
+    if (activate === "n" && PART.test(path)) deactivatePart(node, path);
+    if (node.thinPools.has(path) || PART.test(path)) continue;
     const { lv } = lvOn(node, path);
     if (permission && lv.isReadOnly === (permission === "r"))
       throw new Exit(`  Logical volume ${path} is already ${lv.isReadOnly ? "read only" : "writable"}.`, 5);
@@ -111,6 +114,47 @@ function lvchange({ node, args }: Call): string {
     lv.tags = [...new Set([...lv.tags, ...addtag])].filter((tag) => !deltag.includes(tag));
   }
   return "";
+}
+
+const PART = /_t(?:meta|data)$/;
+
+function activatePool(node: SimNode, path: string): void {
+  const pool = thinPoolOn(node, path);
+  if (pool.fault !== "inactive") return;
+  if (pool.parts)
+    throw new Exit(
+      `  Activation of logical volume ${path} is prohibited while logical volume ${path}_tmeta is active.`,
+      5,
+    );
+  if (pool.isPartial) throw new Exit(`  Refusing activation of partial LV ${path}.`, 5);
+  if (pool.isDamaged) throw new Exit(`  Check of pool ${path} failed (status:1). Manual repair required!`, 5);
+  pool.fault = undefined;
+}
+
+/** The parts count as active until the data has been deactivated too. */
+function deactivatePart(node: SimNode, path: string): void {
+  const pool = thinPoolOn(node, path.replace(PART, ""));
+  if (pool.fault !== "inactive" || pool.parts === "open")
+    throw new Exit(`  Logical volume ${path} in use.`, 5);
+  if (path.endsWith("_tdata")) pool.parts = undefined;
+}
+
+function vgchange({ node, args: [flag, group] }: Call): string | undefined {
+  if (flag !== "-aay") return undefined;
+  for (const path of node.thinPools.keys()) if (dirname(path) === group) activatePool(node, path);
+  for (const path of lvsOn(node).filter((one) => dirname(one) === group)) {
+    const { lv } = lvOn(node, path);
+    lv.isActive ||= !lv.skipsActivation && !lv.staysOffAtBoot;
+  }
+  return "";
+}
+
+/** The names of a pool's parts in the device mapper, and how often each is open. */
+function partsOf(node: SimNode, path: string): string {
+  const { fault, parts } = thinPoolOn(node, path);
+  const [name, isActive] = [deviceOf(path).replace(/-tpool$/, ""), fault !== "inactive"];
+  if (!isActive && !parts) return "";
+  return `${name}_tmeta:${Number(isActive || parts === "open")}\n${name}_tdata:${Number(isActive)}\n`;
 }
 
 type Row = Readonly<Record<string, string | number | undefined>>;
@@ -129,7 +173,7 @@ function poolRow(node: SimNode, path: string): Row {
   const [pool, { data, metadata }] = [thinPoolOn(node, path), usageOf(node, path)];
   if (pool.fault)
     return {
-      lv_attr: pool.fault === "failed" ? "twi-aotzF-" : "twi---tz--",
+      lv_attr: pool.fault === "failed" ? "twi-aotzF-" : `twi---tz${pool.isPartial ? "p" : "-"}-`,
       ...{ lv_uuid: `${node.name}-${path}`, lv_size: pool.dataBytes, lv_metadata_size: pool.metadataBytes },
       ...{ chunk_size: pool.chunkBytes, vg_mda_size: GROUP_BYTES, vg_mda_free: GROUP_BYTES / 4 },
     };
@@ -256,6 +300,7 @@ export const programs: Record<string, Program> = {
       : "",
   lvcreate,
   lvchange,
+  vgchange,
   lvextend({ node, args }) {
     const { size, paths } = parse(args);
     const volume = lvOn(node, paths[0] ?? "");
@@ -276,9 +321,16 @@ export const programs: Record<string, Program> = {
     }
     return "";
   },
-  dmsetup({ node, args: [verb, device, , message] }) {
+  pgrep({ node, args }) {
+    if (args.join(" ") !== "--exact thin_check") return undefined;
+    if (![...node.thinPools.values()].some(({ parts }) => parts === "open")) throw new Exit("");
+    return "400\n";
+  },
+  dmsetup({ node, args }) {
+    const [verb, device, , message] = args;
     const paths = [...node.thinPools.keys()];
     if (verb === "status") return paths.map((path) => statusOf(node, path)).join("") || "No devices found\n";
+    if (args.at(-1) === "name,open") return paths.map((path) => partsOf(node, path)).join("");
     if (verb === "info") return "Active\n";
     if (message !== "release_metadata_snap") return undefined;
     thinPoolOn(node, paths.find((path) => deviceOf(path) === device) ?? "").isReserved = false;
