@@ -4,6 +4,7 @@ import { parseState } from "../../host/state-file.ts";
 import { unix } from "../../host/unix-text.ts";
 import { type PveFiles, readPveFile } from "../../pve/files/pve-files.ts";
 import { configPath, findSetup, type GuestSetup, setupOf } from "../../pve/guests/guest.ts";
+import { isSameGuest } from "../../pve/guests/identity.ts";
 import { isSameApartFromMeta } from "../../pve/guests/uid.ts";
 import { listRunning } from "../../pve/membership.ts";
 import type { ClusterConfig } from "../../pve/nodes.ts";
@@ -173,6 +174,8 @@ function mergeConfigs(base: Instance, winner: Instance, other: Instance | undefi
   const text = withoutTaskLock(winner.text, base.text);
   if (!other || isSameApartFromMeta(withoutTaskLock(other.text, base.text), base.text))
     return { text, hasConflict: false };
+  // One side has deleted the guest and given its VMID to another one, whose disks and addresses must not get into this one.
+  if (isOtherGuest(winner, other)) return { text, hasConflict: true };
   if (other.home === winner.home) return mergeFile(winner.path, base.text, other.text, text);
   // A failover adjusts the configuration to its own target.
   if (!knows(base.decision, other.decision))
@@ -181,4 +184,10 @@ function mergeConfigs(base: Instance, winner: Instance, other: Instance | undefi
   const merged = mergeMovedGuest(winner.path, portable(base), portable(other), text);
   const hasOtherHardware = !Bun.deepEquals(base.text.match(NODE_BOUND), other.text.match(NODE_BOUND));
   return { text: merged.text, hasConflict: merged.hasConflict || hasOtherHardware };
+}
+
+/** Only a UUID or a MAC address counts, because one side may have renamed the guest. */
+function isOtherGuest(one: Instance, other: Instance): boolean {
+  const nameless = ({ settings }: Instance) => ({ settings: new Map(settings).set("name", "") });
+  return one.tool !== other.tool || !isSameGuest(nameless(one), nameless(other));
 }
