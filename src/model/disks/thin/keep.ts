@@ -21,7 +21,8 @@ import { type Pair, readSide, type Side } from "./pair.ts";
 import { dataBytes, poolFor } from "./room.ts";
 import { lvOf, readVersionConfig, type StoredVersion } from "./store.ts";
 
-const HOUR_MS = 3_600_000;
+const MINUTE_MS = 60_000;
+const HOUR_MS = 60 * MINUTE_MS;
 const DAY_MS = 24 * HOUR_MS;
 
 export interface Judgement {
@@ -153,11 +154,14 @@ function findPoint({ versions }: Side, name: string | undefined): StoredVersion 
 }
 
 /** A full pool or a long outage may have left the guest no point there. The replica is then the best that there is. */
-async function pointFromReplica({ cluster, guest, target }: Pair, replica: StoredVersion) {
+async function pointFromReplica({ cluster, guest, source, target }: Pair, replica: StoredVersion) {
   const { node, store } = target;
   const text = await readVersionConfig(node, replica);
   if (text === undefined) return undefined;
-  const point = `auto-${timeStamp(replica.timeMs)}`;
+  let point = `auto-${timeStamp(replica.timeMs)}`;
+  // The guest's node may have taken a point in that very minute, which has other data.
+  for (let ms = replica.timeMs - MINUTE_MS; findPoint(source, point); ms -= MINUTE_MS)
+    point = `auto-${timeStamp(ms)}`;
   const label = {
     ...replica,
     id: randomBytes(16).toString("hex"),
