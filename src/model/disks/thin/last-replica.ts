@@ -6,6 +6,7 @@
 
 import { dirname } from "node:path/posix";
 import { clock } from "../../../host/clock.ts";
+import { because } from "../../../host/unattended.ts";
 import { parseGuestConfig } from "../../../pve/guests/config.ts";
 import { isSameGuest } from "../../../pve/guests/identity.ts";
 import { readListedTasks } from "../../../pve/guests/task-lists.ts";
@@ -138,7 +139,9 @@ export async function saveReplica(
   for (const { name, disks } of points)
     for (const { volume, lv, isPartial } of disks)
       if (!isPartial && replica.disks.some((one) => one.volume === volume))
-        await renameLv(node, lvOf(lv), store.lvNameOf(versionName(savedName(id, volume), name)));
+        await because(`the restore points belong to the former replica of guest ${guest.id}`, () =>
+          renameLv(node, lvOf(lv), store.lvNameOf(versionName(savedName(id, volume), name))),
+        );
   const text = await readVersionConfig(node, replica);
   if (text !== undefined) await saveConfig(here, id, withPresentNames(text, replica));
   const pools = [...new Set(replica.disks.map(({ volume }) => dirname(volume)))];
