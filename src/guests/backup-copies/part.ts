@@ -41,7 +41,7 @@ import { readPveFile } from "../../pve/files/pve-files.ts";
 import { editPveFile } from "../../pve/files/write.ts";
 import hookScript from "./backup-hook.sh" with { type: "text" };
 import { previewCopies } from "./preview.ts";
-import { problemsOf } from "./problems.ts";
+import { lockProblems, problemsOf } from "./problems.ts";
 import { editCopies, isAtHome, planBackups, readCopies } from "./promises.ts";
 import { findWaiting, type Waiting } from "./waiting.ts";
 
@@ -88,7 +88,10 @@ export const backupCopiesPart: Part = {
       steps.push({ title: "stop copying backups", do: (host) => endCopying(host) });
     const { waiting, unreadable } = await findWaiting(cluster, node);
     const isUsed = wanted.some(({ from, to }) => [from, to].includes(node));
-    const problems = problemsOf(node, planned, unreadable, isUsed && (await lacksArchiveVolume(here)));
+    const problems = [
+      ...problemsOf(node, planned, unreadable, isUsed && (await lacksArchiveVolume(here))),
+      ...(await lockProblems(here, planned)),
+    ];
     // A copy that waits for the timer's next run is nothing for `doctor` to report.
     return steps.length > 0
       ? { steps, problems }

@@ -3,6 +3,8 @@
 import { isRecent } from "../../ages.ts";
 import { formatGuests } from "../../format.ts";
 import { clock } from "../../host/clock.ts";
+import type { Reader } from "../../host/host.ts";
+import { findLeftLock } from "../../model/activity/left-locks.ts";
 import type { Problem } from "../../model/problem.ts";
 import {
   type BackupCopy,
@@ -40,6 +42,22 @@ export function problemsOf(
       }),
     ),
   ];
+}
+
+/** vzdump leaves its own lock if its node has no quorum at the end of a backup, and then fails every night. */
+export async function lockProblems(here: Reader, planned: readonly PlannedBackup[]): Promise<Problem[]> {
+  const problems: Problem[] = [];
+  for (const { guest, copy } of planned) {
+    const left = copy && (await findLeftLock(here, guest));
+    if (!left) continue;
+    problems.push({
+      ...{ id: "backup-copy-failed", level: "danger", members: [guest.home], guest: guest.id },
+      what: `no backup can be made of guest ${guest.id}`,
+      why: `Proxmox refuses, because ${left.why}.`,
+      fix: left.fix,
+    });
+  }
+  return problems;
 }
 
 function unmountedProblem(node: string): Problem {

@@ -59,6 +59,20 @@ function expectCopied(sim: Simulator, write: string): void {
   expect(promisesIn(sim)[0]?.obstacle).toBeUndefined();
 }
 
+test("the owner is told to remove a lock that a backup has left, which makes every later one fail", () =>
+  simulate(PAIR, async (sim) => {
+    await secondNight(sim);
+    editConfig(sim.node("pve1"), "100", { lock: "backup" });
+    expect(await problemsIn(sim)).toMatchObject([
+      { id: "backup-copy-failed", level: "danger", guest: "100", fix: "on pve1: pct unlock 100" },
+    ]);
+    editConfig(sim.node("pve1"), "100", { lock: undefined });
+    runJobNow(sim.node("pve1"), "tailmox-backups");
+    await sim.wait(4_000);
+    expect(sim.node("pve1").read("/etc/pve/nodes/pve1/lxc/100.conf")).toContain("lock: backup");
+    expect(await problemsIn(sim)).toEqual([]);
+  }));
+
 test("a node that has returned at another location gets no copy until the owner confirms its move", () =>
   simulate(PAIR, async (sim) => {
     playHostNetworks(sim);
