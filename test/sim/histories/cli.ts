@@ -2,7 +2,7 @@ import { parseArgs } from "node:util";
 import type { History } from "./history.ts";
 import { play } from "./play.ts";
 import { hardlyCompleted, search, seedsFrom, shrink } from "./search.ts";
-import { historyOf, REPAIRED } from "./seeds.ts";
+import { FIRST_WITH_BACKUPS, historyOf, REPAIRED } from "./seeds.ts";
 
 const USAGE = `npm run histories -- 1-10000        play these seeds, and list the failures by kind
 npm run histories -- 17,40-45       the same for a list of seeds
@@ -14,6 +14,7 @@ npm run histories -- 1044-9000/4    the same for the multiples of 4, most of whi
 npm run histories -- 100000-100500  the same for two nodes with a primary site
 npm run histories -- 500000-500500  the same for a node that reboots while it works alone
 npm run histories -- 1000000-1000100  the same for well filled pools, whose guests overwrite their data
+npm run histories -- 2000000-2000100  the same for restores, nightly backups, reused VMIDs and wrong clocks on two nodes
 npm run histories -- 1-9000 --thin  the same on LVM-thin; this option also works for a single seed
 npm run histories -- 1-99 --watched the same with the monitors, and days without the owner; also for a single seed
 npm run histories -- 17             replay one seed with its log
@@ -56,7 +57,10 @@ async function playAll(seeds: readonly number[]): Promise<number> {
     console.log(`  ${what.padEnd(38)}${ends.map(([end, { length }]) => `${length} ${end}`).join(", ")}`);
   }
   // A few histories say nothing about how often a command completes.
-  const rare = seeds.length >= 300 && Math.max(...seeds) >= 2 * REPAIRED.first ? hardlyCompleted(found) : [];
+  const rare =
+    seeds.length >= 300 && Math.max(...seeds) >= 2 * REPAIRED.first && Math.min(...seeds) < FIRST_WITH_BACKUPS
+      ? hardlyCompleted(found)
+      : [];
   for (const line of rare) console.log(line);
   for (const [kind, failed] of found.failures)
     console.log(`${failed.length} times: ${kind}: ${failed.join(",")}`);

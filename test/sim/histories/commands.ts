@@ -79,10 +79,12 @@ export function workOf(setup: Setup, invocation: Invocation): Work<unknown> {
       case "failover VMID":
         return (await failOver(cluster, { ...selection, guests: [guest], all: false }, ui)).guests[0];
       case "failover --from": {
-        const from = await choosePoint(invocation)(cluster, ui);
-        return (
-          from && (await failOver(cluster, { ...selection, guests: [guest], all: false, from }, ui)).guests[0]
-        );
+        const point = await choosePoint(setup, invocation)(cluster, ui);
+        if (!point) return undefined;
+        const request = { ...selection, guests: [guest], all: false, from: point.name };
+        const [moved] = (await failOver(cluster, request, ui)).guests;
+        point.assertLive(moved?.on);
+        return moved;
       }
       case "restore":
       case "restore --delete":

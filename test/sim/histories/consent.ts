@@ -60,6 +60,7 @@ function accept(setup: Setup, invocation: Invocation, plan: string): void {
   if (!command.startsWith("guest")) setup.boots?.allowChanges(here);
   const restored =
     /the disks and the configuration of/.test(plan) && here.db.guests.get(invocation.guest)?.node;
+  if (command === "restore") setup.backups?.failingOver.delete(invocation.guest);
   if (restored) invariants.choices.announce(invocation.guest, "restore", [setup.sim.node(restored)]);
   if (!["failover", "failover VMID", "failover --from"].includes(command)) return;
   const isWarned = /If (.+) is unreachable but still running/
@@ -69,6 +70,7 @@ function accept(setup: Setup, invocation: Invocation, plan: string): void {
   for (const id of ids.filter((one) => new RegExp(`^(?:reassign|restore|start) .*${one}`, "m").test(plan))) {
     invariants.choices.announce(id, command, here.ring);
     setup.boots?.noteFailover(id);
+    if (new RegExp(`^restore .*${id}`, "m").test(plan)) setup.backups?.failingOver.add(id);
     // A warning about a node that is still running is not enough for a shared disk.
     if (
       plan.includes("start there a second time") ||

@@ -108,6 +108,14 @@ export const REPAIRS = [
 ] as const;
 /** These occur only in histories with `churn`. */
 export const CHURN = ["days pass", "guests rewrite"] as const;
+/** These and "reuse a VMID" occur only in histories with `backups`. */
+export const TIMES = [
+  "a night passes",
+  "a backup begins",
+  "a copy begins",
+  "a clock jumps",
+  "the clocks are set",
+] as const;
 export const GUESTS = ["vm", "ct", "two disks", "ha", "shared", "unreplicated disk", "backup only"] as const;
 
 export type Failure = (typeof FAILURES)[number];
@@ -117,6 +125,7 @@ export type BeforeBoot = (typeof BEFORE_BOOT)[number];
 export type Everyday = (typeof EVERYDAY)[number];
 export type Repair = (typeof REPAIRS)[number];
 export type Churn = (typeof CHURN)[number];
+export type Time = (typeof TIMES)[number];
 export type Command = (typeof COMMANDS)[number];
 
 /** The numbers select among the nodes and guests that make sense for the event at that moment. */
@@ -130,7 +139,9 @@ export interface Event {
     | Repair
     | Churn
     | Command
-    | "an hour passes";
+    | Time
+    | "an hour passes"
+    | "reuse a VMID";
   readonly node: number;
   readonly other: number;
   readonly guest: number;
@@ -176,6 +187,8 @@ export interface History {
   readonly startMode?: StartMode | undefined;
   /** Restore points are scheduled (points.ts). */
   readonly points?: boolean | undefined;
+  /** The guests without a replica get nightly backups (nights.ts), and all have marks of their own (identities.ts). */
+  readonly backups?: boolean | undefined;
   /** The guests have real sizes, and overwrite their data (space.ts). */
   readonly churn?:
     | {

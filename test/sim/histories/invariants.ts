@@ -68,6 +68,7 @@ export class Invariants {
   constructor(
     private readonly sim: Simulator,
     private readonly ids: readonly string[],
+    private readonly afterWrites: () => void,
   ) {
     this.writes = new Writes(sim);
     this.instances = new Instances(sim);
@@ -96,6 +97,7 @@ export class Invariants {
     this.followHa();
     for (const id of this.ids) this.writes.write(id);
     this.choices.follow();
+    this.afterWrites();
   }
 
   /** A failover stands even if its node has rebooted since, and cannot start its guest while another instance has the disk. */

@@ -24,8 +24,11 @@ import {
   FAILURES,
   type History,
   REPAIRS,
+  TIMES,
   UPKEEP,
 } from "./history.ts";
+import { reuseVmid } from "./identities.ts";
+import { passTime } from "./nights.ts";
 import { invocationOf, operate } from "./operator.ts";
 import { assertNoLostPause } from "./pauses.ts";
 import { lockedBySnapshot, passAnHour, prunings } from "./points.ts";
@@ -51,7 +54,7 @@ export async function play(history: History): Promise<Played> {
     played.log = sim.log;
     const setup = await setUp(sim, history);
     const stopTimers =
-      (history.settings ?? history.startMode ?? (history.points || undefined)) &&
+      (history.settings ?? history.startMode ?? (history.points || history.backups || undefined)) &&
       startTimers(sim, history.settings?.everyS ?? 300);
     await playEvents(setup, eventsOf(history), played);
     if (setup.invariants.alone.count > 0) played.outcomes.push({ what: WORKS_ALONE, end: "completed" });
@@ -80,6 +83,8 @@ async function playEvents(setup: Setup, events: readonly Event[], { outcomes }: 
     if (isAmong(BEFORE_BOOT, kind)) doBeforeBoot(setup, kind, event);
     if (isAmong(CHURN, kind)) await doChurn(setup, kind, event);
     if (kind === "an hour passes") await passAnHour(sim);
+    if (isAmong(TIMES, kind)) outcomes.push({ what: kind, end: await passTime(sim, kind, event) });
+    if (kind === "reuse a VMID") outcomes.push({ what: kind, end: await reuseVmid(setup, event) });
     if (isAmong(COMMANDS, kind)) {
       await running;
       const invocation = invocationOf(setup, kind, event);
@@ -97,6 +102,8 @@ async function playEvents(setup: Setup, events: readonly Event[], { outcomes }: 
     setup.boots?.check();
     setup.thin?.check();
     setup.space?.check();
+    setup.identities?.check();
+    setup.backups?.check();
     invariants.check();
   }
   invariants.write();
@@ -158,8 +165,13 @@ async function finish(setup: Setup, { outcomes }: Played, stopTimers?: () => voi
     () => diagnose(setup),
   );
   setup.space?.check();
+  await setup.backups?.assertCurrent(() => unlockAsAdvised(setup));
+  setup.identities?.check();
+  outcomes.push(...(setup.backups?.outcomes ?? []));
   await assertNoLostPause(sim);
-  await setup.thin?.assertNoLeftovers();
+  await setup.thin?.assertNoLeftovers(
+    outcomes.some(({ what, end }) => what === "restore" && end === "killed"),
+  );
   const locked = setup.history.points && lockedBySnapshot(sim);
   if (locked) throw new Error(locked);
   outcomes.push(...(step?.outcomes() ?? []), ...(setup.history.points ? prunings(sim) : []));
@@ -232,13 +244,13 @@ async function repairMembership(setup: Setup, outcomes: Played["outcomes"]): Pro
 }
 
 /** Runs `doctor` in the cluster, and on each host that is outside it. */
-async function diagnose({ sim, step }: Setup): Promise<Finding[]> {
+async function diagnose({ sim, step, backups }: Setup): Promise<Finding[]> {
   const findings: Finding[] = [];
   for (const { name } of sim.nodes.filter((node) => node.isOn && node.ring[0] === node))
     findings.push(
       ...(
         await sim.run(name, (cluster) =>
-          diagnoseCluster(cluster, 8_000, { comparesSettings: step !== undefined }),
+          diagnoseCluster(cluster, 8_000, { comparesSettings: (step ?? backups) !== undefined }),
         )
       ).findings,
     );
@@ -253,6 +265,15 @@ async function rescanAsAdvised({ sim }: Setup, findings: readonly Finding[]): Pr
     if (!name || !command) continue;
     sim.log.push(`-- doctor advises: ${fix}`);
     await sim.exec(sim.node(name), sim.node(name).system, command.split(" "));
+  }
+}
+
+/** vzdump leaves its lock if its node has no quorum when the backup ends, and then refuses every later backup. */
+async function unlockAsAdvised(setup: Setup): Promise<void> {
+  const { sim } = setup;
+  for (const { fix } of await diagnose(setup)) {
+    const [, name, command] = /on (\w+): (\w+ unlock \d+)/.exec(fix) ?? [];
+    if (name && command) await sim.exec(sim.node(name), sim.node(name).system, command.split(" "));
   }
 }
 

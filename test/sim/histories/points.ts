@@ -3,13 +3,16 @@ import { restore } from "../../../src/guests/restore/restore.ts";
 import { formatState } from "../../../src/host/state-file.ts";
 import { SETTINGS_STATE } from "../../../src/model/records/settings.ts";
 import { readOpenSwitches } from "../../../src/model/records/switches.ts";
-import { readVersions } from "../../../src/model/versions/list.ts";
+import { readAllVersions, readVersions } from "../../../src/model/versions/list.ts";
+import type { Version } from "../../../src/model/versions/version.ts";
 import { isThin } from "../../../src/storage/volume-names.ts";
+import { findArchive } from "../archives.ts";
 import type { Simulator, Work } from "../simulator.ts";
 import { GROUP } from "../thin-pools.ts";
 import type { SimNode } from "../world.ts";
 import type { Invocation } from "./commands.ts";
 import { pick } from "./history.ts";
+import { leapClocks } from "./nights.ts";
 import type { Setup } from "./setup.ts";
 import { runStep } from "./timer.ts";
 
@@ -22,44 +25,80 @@ export async function preparePoints(sim: Simulator, retention = "keep-hourly=2")
   await passAnHour(sim);
 }
 
-/** Only the clocks move, because simulating the hour would be slow. */
 export async function passAnHour(sim: Simulator): Promise<void> {
   sim.log.push("-- an hour passes");
-  for (const node of sim.nodes) node.clockErrorMs += 3_600_000;
+  leapClocks(sim, 1);
   await Promise.all(sim.nodes.filter(({ isOn }) => isOn).map((node) => runStep(sim, node)));
   await sim.wait(10_000);
 }
 
-/** The name of the point that `variant` selects among those that the command can use. */
-export function choosePoint({ command, guest, variant = 0 }: Invocation): Work<string | undefined> {
+export const FROM_ARCHIVE = "restore of a nightly backup";
+
+interface Point {
+  readonly name: string;
+  readonly isBackup: boolean;
+  /** Throws unless the guest runs on this node with the point's data, and with nothing else from before the command. */
+  assertLive(node: string | undefined): void;
+}
+
+/** The point that `variant` selects among those that the command can use. */
+export function choosePoint(
+  { sim, backups }: Setup,
+  { command, guest, variant = 0 }: Invocation,
+): Work<Point | undefined> {
   return async (cluster) => {
-    const { points } = await readVersions(cluster, [guest]);
+    const { points } = await (backups && command === "restore" ? readAllVersions : readVersions)(cluster, [
+      guest,
+    ]);
     const usable = points.filter(({ saved, snapshot, kind }) => {
       if (command === "failover --from") return snapshot && !saved;
       return command !== "restore --delete" || (saved ? !snapshot : kind !== "replica");
     });
-    return pick(usable, variant)?.name;
+    const point = pick(usable, variant);
+    if (!point) return undefined;
+    const data = contentOf(sim, point) ?? [];
+    const earlier = new Set(
+      sim.nodes.flatMap(({ volumes }) => [...volumes.values()].flatMap((one) => one.data)),
+    );
+    const assertLive = (node: string | undefined) => {
+      const live = node === undefined ? undefined : sim.node(node).running.get(guest)?.[0]?.data;
+      if (!live || data.length === 0) return;
+      if (data.some((write, index) => live[index] !== write) || earlier.has(live[data.length] ?? ""))
+        throw new Error(
+          `guest ${guest} does not have the data of ${point.name}: it has ${live.slice(-3)}, and not ${data.slice(-3)}`,
+        );
+    };
+    return { name: point.name, isBackup: point.kind === "backup", assertLive };
   };
 }
 
-export function restoreWork({ sim }: Setup, invocation: Invocation): Work<unknown> {
+export function restoreWork(setup: Setup, invocation: Invocation): Work<unknown> {
   const { command, guest } = invocation;
   return async (cluster, ui) => {
     const begun = (await readOpenSwitches(await cluster.config())).find((one) => one.guest === guest);
-    const point =
-      (begun?.kind === "undo" ? undefined : begun?.point) ?? (await choosePoint(invocation)(cluster, ui));
+    const resumed = begun?.kind === "undo" ? undefined : begun?.point;
+    const chosen = resumed === undefined ? await choosePoint(setup, invocation)(cluster, ui) : undefined;
+    const point = resumed ?? chosen?.name;
     if (point === undefined) return undefined;
-    const isDelete = command === "restore --delete";
-    const { points } = await readVersions(cluster, [guest]);
-    const copy = points.find(({ name }) => name === point)?.disks[0]?.copies[0];
-    const data = [...((copy && dataOf(sim.node(copy.node), copy.volume, copy.snapshot)) ?? [])];
     const options = { command, yes: true, dryRun: false, guest, point, acceptRisks: ["missing-data"] };
-    const result = await restore(cluster, { ...options, action: isDelete ? "delete" : undefined }, ui);
-    const disk = result.outcome === "restored" && sim.node(result.node ?? "").running.get(guest)?.[0];
-    if (disk && !begun && data.some((write, index) => disk.data[index] !== write))
-      throw new Error(`guest ${guest} does not have the data of ${point}`);
+    const action = command === "restore --delete" ? "delete" : undefined;
+    const result = await restore(cluster, { ...options, action }, ui);
+    if (result.outcome === "restored" && !begun) chosen?.assertLive(result.node);
+    if (chosen?.isBackup) setup.backups?.outcomes.push({ what: FROM_ARCHIVE, end: "completed" });
     return result;
   };
+}
+
+/** The writes on the first disk of a point. */
+function contentOf(sim: Simulator, point: Version): readonly string[] | undefined {
+  if (point.kind === "backup") {
+    const { nodes, volid } = point.backup;
+    return findArchive(sim.node(nodes[0] ?? ""), volid)
+      ?.disks.values()
+      .next().value;
+  }
+  const copy = point.disks[0]?.copies[0];
+  return copy && dataOf(sim.node(copy.node), copy.volume, copy.snapshot)?.slice();
 }
 
 function dataOf(node: SimNode, name: string, snapshot: { name: string; guid: string } | undefined) {

@@ -65,7 +65,7 @@ export async function shrink(history: History): Promise<History> {
     if (Bun.deepEquals(simpler, shortest)) return;
     if (kindOf((await play(simpler)).failure ?? "") === kindOf(failure)) shortest = simpler;
   };
-  for (const key of ["network", "clockErrorsS", "qdevice", "settings", "slowStartS"])
+  for (const key of ["network", "clockErrorsS", "qdevice", "settings", "slowStartS", "points"])
     await attempt({ [key]: undefined });
   for (const simpler of [
     { tests: false },

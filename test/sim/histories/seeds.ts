@@ -32,9 +32,12 @@ export const FIRST_WITH_PRIMARY = 100_000;
 export const FIRST_WITH_REBOOTS = 500_000;
 /** From this seed on, the guests have real sizes and overwrite their data. */
 export const FIRST_WITH_CHURN = 1_000_000;
+/** From this seed on, two nodes with a primary site have restore points, nightly backups, reused VMIDs and wrong clocks. */
+export const FIRST_WITH_BACKUPS = 2_000_000;
 
 /** A seed names the same history for as long as this file and the lists in history.ts stay the same. */
 export function historyOf(seed: number): History {
+  if (seed >= FIRST_WITH_BACKUPS) return sample(historyWithBackups, seed);
   if (seed >= FIRST_WITH_CHURN) return sample(historyWithChurn, seed);
   if (seed >= FIRST_WITH_REBOOTS)
     return sample(withReboots(seed % 2 === 0 ? withBoots(history) : history), seed);
@@ -411,3 +414,63 @@ function withReboots(usual: fc.Arbitrary<History>): fc.Arbitrary<History> {
       events: [...first, ...events],
     }));
 }
+
+const night = eventOf("a night passes");
+const underWay = atOnce("a backup begins", "a copy begins").chain((one) =>
+  fc.constantFrom(4, 20, 40).map((seconds) => ({ ...one, seconds })),
+);
+/** A failover from a backup takes minutes, and the next command would wait for it anyway. */
+const takeOver = aimed("failover", "failover", "failover --from");
+const fromPoint = aimed("failover --from");
+const backInTime = aimed("restore");
+const reuse = aimed("reuse a VMID");
+const jump = eventOf("a clock jumps");
+const protect = fc.oneof(night, whole("replicate"));
+const homeIsBack = [
+  eventOf("boot"),
+  eventOf("wait"),
+  aimed("failback", "failback", "failback --undo", "restore"),
+];
+const BACKUP_EPISODES: typeof EPISODES = [
+  [2, anyEvent, fc.oneof(hour, night, jump)],
+  [
+    3,
+    fc.oneof(hour, night),
+    backInTime,
+    fc.oneof(hour, night, anyEvent),
+    aimed("restore", "restore --delete"),
+  ],
+  [3, hour, eventOf("run jobs"), powerFailure, fromPoint, ...homeIsBack],
+  [2, fc.oneof(night, underWay), powerFailure, takeOver, fc.oneof(night, backInTime), ...homeIsBack],
+  [2, underWay, fc.oneof(powerFailure, awayFails, cutOff), eventOf("boot", "heal"), night],
+  [2, backInTime, powerFailure, takeOver, ...homeIsBack],
+  // The primary site keeps its quorum, so both sides can change the guest.
+  [3, cutOff, takeOver, fc.oneof(backInTime, night, reuse), ahead, heal, ...aftermath],
+  [2, awayFails, fc.oneof(backInTime, reuse), eventOf("boot"), powerFailure, takeOver, ...homeIsBack],
+  [3, reuse, fc.oneof(protect, protect, backInTime), powerFailure, takeOver, ...homeIsBack],
+  [2, powerFailure, takeOver, reuse, eventOf("boot"), protect, backInTime],
+  [1, aimed("delete a guest"), fc.oneof(night, backInTime), reuse, backInTime],
+  [
+    3,
+    jump,
+    fc.oneof(hour, night),
+    eventOf("the clocks are set", "a clock jumps"),
+    fc.oneof(hour, night),
+    powerFailure,
+    takeOver,
+    ...homeIsBack,
+  ],
+];
+
+const historyWithBackups: fc.Arbitrary<History> = fc.record({
+  nodes: fc.constant(2),
+  primary: fc.constantFrom("pve1", "pve1", "pve1", "pve2"),
+  points: fc.constant(true),
+  backups: fc.constant(true),
+  clockErrorsS: fc.oneof({ arbitrary: fc.constant(undefined), weight: 2 }, wrongClocks),
+  guests: fc.array(
+    fc.record({ kind: fc.constantFrom("vm", "ct", "two disks"), replicas: fc.constantFrom(1, 0) }),
+    { minLength: 1, maxLength: 2 },
+  ),
+  events: eventsFrom(BACKUP_EPISODES, 2),
+});

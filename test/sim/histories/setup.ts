@@ -9,8 +9,10 @@ import type { SimNode } from "../world.ts";
 import { BootInvariants } from "./boot-invariants.ts";
 import { prepareBoots } from "./boots.ts";
 import { EVERYDAY, eventsOf, type History } from "./history.ts";
+import { Identities, marksOf } from "./identities.ts";
 import { Invariants } from "./invariants.ts";
 import { NetworkInvariants } from "./network-invariants.ts";
+import { BackupInvariants, prepareBackups } from "./nights.ts";
 import { preparePoints } from "./points.ts";
 import { prepareSettings } from "./settings.ts";
 import { bytesOfGuest, SpaceInvariants, sizePools } from "./space.ts";
@@ -29,6 +31,8 @@ export interface Setup {
   readonly invariants: Invariants;
   readonly thin: ThinInvariants | undefined;
   readonly space: SpaceInvariants | undefined;
+  readonly backups: BackupInvariants | undefined;
+  readonly identities: Identities | undefined;
   readonly boots: BootInvariants | undefined;
   readonly network: NetworkInvariants | undefined;
   /** `remove` is permanent, so these nodes never boot again. */
@@ -66,18 +70,34 @@ export async function setUp(sim: Simulator, history: History): Promise<Setup> {
   const ids = guests.map((_, index) => String(100 + index));
   if (history.churn) sizePools(sim);
   for (const [index, guest] of guests.entries())
-    await addGuest(sim, String(100 + index), guest, bytesOfGuest(history, index));
+    await addGuest(sim, String(100 + index), guest, bytesOfGuest(history, index), history.backups);
   const network = history.network && (await enableNetwork(sim, ids));
   if (hasTasks) for (const id of ids) backUp(sim, id);
   const step = history.settings && new StepInvariants(sim);
   if (history.settings) await prepareSettings(sim, history.settings);
   if (history.startMode) await prepareBoots(sim, history);
   if (history.points) await preparePoints(sim, history.churn && DEFAULT_RETENTION);
-  const invariants = new Invariants(sim, ids);
+  const identities = history.backups ? new Identities(sim, ids) : undefined;
+  const invariants = new Invariants(sim, ids, () => identities?.follow());
   const boots = history.startMode && new BootInvariants(sim, ids, invariants);
   const thin = history.storage && new ThinInvariants(sim, () => invariants.write());
   const space = history.churn && new SpaceInvariants(sim);
-  return { sim, history, ids, step, thin, space, network, invariants, boots, removed: new Set() };
+  const backups = history.backups ? new BackupInvariants(sim, ids) : undefined;
+  if (backups) await prepareBackups(sim);
+  return {
+    sim,
+    history,
+    ids,
+    step,
+    thin,
+    space,
+    backups,
+    identities,
+    network,
+    invariants,
+    boots,
+    removed: new Set(),
+  };
 }
 
 async function enableNetwork(sim: Simulator, ids: readonly string[]): Promise<NetworkInvariants> {
@@ -92,6 +112,7 @@ async function addGuest(
   id: string,
   { kind, replicas }: History["guests"][number],
   bytes?: number,
+  hasMarks = false,
 ) {
   if (kind === "backup only") {
     await addThinGuest(sim, id);
@@ -113,6 +134,8 @@ async function addGuest(
     replicas: kind === "shared" ? [] : others.slice(0, kind === "ha" ? Math.max(1, replicas) : replicas),
     schedule: "*/5",
     bytes,
-    config: isPartial ? `scsi1: ${local}:vm-${id}-disk-1,replicate=0,size=1G\n` : "",
+    config:
+      (isPartial ? `scsi1: ${local}:vm-${id}-disk-1,replicate=0,size=1G\n` : "") +
+      (hasMarks ? marksOf(kind === "ct" ? "ct" : "vm", id, 0) : ""),
   });
 }

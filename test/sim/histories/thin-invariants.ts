@@ -72,9 +72,13 @@ export class ThinInvariants {
     return guest && `a guest stays paused or frozen: ${guest}`;
   }
 
-  /** A run may be under way at any moment, so only what lasts counts. */
-  async assertNoLeftovers(): Promise<void> {
-    const list = () => this.sim.nodes.filter(({ isOn }) => isOn).flatMap(leftoversOn);
+  /** A run may be under way at any moment, so only what lasts counts. A restore that was cut short keeps its copy to resume it. */
+  async assertNoLeftovers(isRestoreUnfinished = false): Promise<void> {
+    const list = () =>
+      this.sim.nodes
+        .filter(({ isOn }) => isOn)
+        .flatMap(leftoversOn)
+        .filter((one) => !isRestoreUnfinished || !/\/tmxpart_(?:kept|restoring)-/.test(one));
     let lasting = list();
     for (let round = 0; round < 24 && lasting.length > 0; round++) {
       await this.sim.wait(30_000);

@@ -340,11 +340,23 @@ const FOUND: Record<string, History> = {
     guests: [{ kind: "vm", replicas: 2 }],
     events: [{ kind: "crash", node: 7, other: 1 }],
   },
+  "a container that was failed over gets no settings of another one that has its VMID on the other side": {
+    nodes: 2,
+    primary: "pve1",
+    backups: true,
+    guests: [{ kind: "ct", replicas: 1 }],
+    events: [
+      ...(["partition", "failover"] as const),
+      { kind: "reuse a VMID", other: 1 },
+      ...(["database gets ahead", "heal", "wait", "crash", "boot"] as const),
+    ],
+  },
   // These depend on the exact timing of their seeds.
   "a second failover from a node keeps the record of the disks that the first one left there":
     historyOf(9618),
   "a failover that recover --keep reverses leaves no job disabled": historyOf(1999),
   "a node does not leave with a guest whose other instance waits for the owner's decision": historyOf(2404),
+  "doctor names a lock that keeps a guest from being backed up": historyOf(2000015),
 };
 
 test.each(Object.entries(FOUND))("%s", async (_, history) => {

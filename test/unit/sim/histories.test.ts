@@ -1,7 +1,10 @@
 import { expect, test } from "bun:test";
 import { WORKS_ALONE } from "../../sim/histories/alone.ts";
+import { COPIED, FROM_BACKUP } from "../../sim/histories/nights.ts";
+import { FROM_ARCHIVE } from "../../sim/histories/points.ts";
 import { hardlyCompleted, search, seedsFrom } from "../../sim/histories/search.ts";
 import {
+  FIRST_WITH_BACKUPS,
   FIRST_WITH_PRIMARY,
   FIRST_WITH_REBOOTS,
   POINTS,
@@ -74,3 +77,25 @@ test(`${REBOOTS.length} random histories keep the invariants when a node reboots
   expect(failures).toEqual([]);
   if (!isShortRun()) expect(outcomes.filter(({ what }) => what === WORKS_ALONE).length).toBeGreaterThan(5);
 }, 900_000);
+
+const MUST_COMPLETE = [
+  ...["restore", FROM_ARCHIVE, "failover --from", FROM_BACKUP],
+  ...["a night passes", COPIED, "reuse a VMID", "a clock jumps"],
+];
+
+test.each([
+  ["ZFS", undefined, seedsFrom(FIRST_WITH_BACKUPS + 1, FIRST_WITH_BACKUPS + 14)],
+  ["LVM-thin", "thin", seedsFrom(FIRST_WITH_BACKUPS + 1, FIRST_WITH_BACKUPS + 14)],
+] as const)(
+  "random histories on %s keep the invariants through restores, backups, reused VMIDs and wrong clocks",
+  async (_, storage, seeds) => {
+    const failures: string[] = [];
+    const { outcomes } = await search(shortened(seeds, 3), { storage }, (seed, failure) =>
+      failures.push(`${failure} (npm run histories -- ${seed}${storage ? " --thin" : ""} --shrink)`),
+    );
+    expect(failures).toEqual([]);
+    const completed = outcomes.flatMap(({ what, end }) => (end === "completed" ? what : []));
+    if (!isShortRun()) expect(MUST_COMPLETE.filter((what) => !completed.includes(what))).toEqual([]);
+  },
+  900_000,
+);

@@ -25,6 +25,15 @@ const FOUND: Record<string, History> = {
     guests: [{ kind: "ct", replicas: 2 }],
     events: ["crash", "failover", "delete a guest"],
   },
+  "the log says why a new guest's first sync renames the restore points of its predecessor": {
+    nodes: 2,
+    primary: "pve1",
+    points: true,
+    backups: true,
+    guests: [{ kind: "vm", replicas: 1 }],
+    events: ["run jobs", "crash", "failover", { kind: "reuse a VMID", other: 1 }, "boot", "replicate"],
+  },
+  "a point that is made from the replica does not get the name of another point": historyOf(2000124),
   // These are slow, so only the long run plays them.
   ...(process.env.TAILMOX_FAULTS && {
     "no base stays for a node that HA has taken out of the job": historyOf(102),
