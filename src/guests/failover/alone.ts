@@ -127,6 +127,8 @@ export async function workAlone(cluster: Cluster): Promise<void> {
       }
     } catch (error) {
       sayOnce(`${here.name} cannot work alone again yet: ${reasonOf(error)}`);
+      // The tailnet may be lost during this pause, in which nothing watches it.
+      connectedMs = undefined;
       await clock.sleep(RETRY_MS);
     }
   }

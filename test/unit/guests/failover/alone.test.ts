@@ -1,11 +1,25 @@
 import { expect, test } from "bun:test";
+import { isMinority } from "../../../../src/guests/failover/alone.ts";
+import { waitFor } from "../../../../src/host/run.ts";
+import { editFailovers } from "../../../../src/model/records/failover-file.ts";
+import { type Failover, isOpen } from "../../../../src/model/records/failovers.ts";
 import { PROTECT_UNIT } from "../../../../src/model/records/protection.ts";
 import { WORKING_ALONE_STATE } from "../../../../src/model/records/working-alone.ts";
 import { cutInternet } from "../../../sim/isolated-boot.ts";
-import { listing } from "../../../sim/programs/linux.ts";
+import { moveConfig } from "../../../sim/programs/guests.ts";
+import { listing, OFFLINE_ISLAND } from "../../../sim/programs/linux.ts";
 import { type GuestSpec, type Layout, type Simulator, simulate } from "../../../sim/simulator.ts";
+import { confWith, partitionOf } from "../../model/splits/partition-of.ts";
 import { failback } from "../failback/simulated.ts";
-import { disabledJobs, failing, failover, failPve1, killBefore } from "./on-simulator.ts";
+import {
+  before,
+  disabledJobs,
+  expectOrder,
+  failing,
+  failover,
+  failPve1,
+  killBefore,
+} from "./on-simulator.ts";
 
 const HOME: Layout = { nodes: 2, primary: "pve1" };
 const ALONE = { acceptRisks: ["alone"] };
@@ -103,14 +117,75 @@ it("a primary that runs without internet meanwhile loses neither its writes nor 
 });
 
 it("a node without internet does not force quorum until it has been connected for a minute", async (sim) => {
-  await reboot(sim, () => cutInternet(sim, "pve2"));
+  await rebootOffline(sim);
   await sim.wait(HOUR_MS);
   expect(stateOf(sim)).toEqual({ ...ENDED, isDecided: true });
+  await expectNewMinute(sim);
+});
+
+/** The node has booted without internet, and waits for it. */
+const rebootOffline = (sim: Simulator) => reboot(sim, () => cutInternet(sim, "pve2"));
+
+async function untilSaid(sim: Simulator, words: string): Promise<void> {
+  const isSaid = async () => sim.log.some((line) => line.includes(words));
+  expect(await waitFor(300_000, 500, isSaid)).toBe(true);
+}
+
+/** Connects the node, which must then wait for a whole minute. */
+async function expectNewMinute(sim: Simulator): Promise<void> {
   await cutInternet(sim);
-  await sim.wait(40_000);
+  await sim.wait(45_000);
   expect(sim.node("pve2").canWrite).toBe(false);
   await sim.wait(120_000);
   expect(stateOf(sim)).toEqual(WORKS);
+}
+
+it("the minute begins again after a loss of the tailnet", async (sim) => {
+  await rebootOffline(sim);
+  await cutInternet(sim);
+  await sim.wait(30_000);
+  await cutInternet(sim, "pve2");
+  await expectNewMinute(sim);
+});
+
+it("the minute begins again if the tailnet is lost just as it ends", async (sim) => {
+  await rebootOffline(sim);
+  await cutInternet(sim);
+  before(sim, /^pve2: gather\.pl/, () => Object.assign(sim.node("pve2"), { island: OFFLINE_ISLAND }));
+  await untilSaid(sim, "it has lost the tailnet");
+  // The service does not look while it pauses after this failure.
+  await sim.wait(30_000);
+  await expectNewMinute(sim);
+});
+
+it("it waits while corosync is not running", async (sim) => {
+  await rebootOffline(sim);
+  sim.node("pve2").stopService("corosync");
+  await cutInternet(sim);
+  await sim.wait(120_000);
+  expect(stateOf(sim)).toEqual({ ...ENDED, isDecided: true });
+});
+
+it(
+  "it ends, also on the disk, as soon as corosync sees any other node",
+  async (sim) => {
+    sim.log.length = 0;
+    await sim.boot("pve3");
+    await untilSaid(sim, "no longer restores its quorum");
+    const removal = sim.log.findIndex((line) => line.endsWith(`remove ${WORKING_ALONE_STATE.path}`));
+    sim.log.splice(0, removal);
+    expectOrder(sim, /: remove .*working-alone/, /^pve2: sync/, /no longer restores/);
+  },
+  { nodes: 3 },
+);
+
+it("it ends if the failed node accepts a login, although the probes get no answer", async (sim) => {
+  failing(sim, /^pve2: (?:ping|ssh-keyscan|tailscale ping) /);
+  await reboot(sim, async () => {
+    await sim.boot("pve1");
+    sim.node("pve1").stopService("corosync");
+  });
+  expect(stateOf(sim)).toMatchObject({ hasQuorum: false, isDecided: false });
 });
 
 it("it ends if the failed node answers, although corosync does not see it", async (sim) => {
@@ -140,6 +215,36 @@ for (const [when, afterMs, expected] of [
       expect(stateOf(sim)).toEqual(expected);
     });
 
+it("a clock that has been set back does not make the tailnet's listing look old", async (sim) => {
+  sim.node("pve1").remember(listing).isStale = true;
+  sim.node("pve2").clockErrorMs = -24 * HOUR_MS;
+  await reboot(sim);
+  expect(stateOf(sim)).toEqual(ENDED);
+});
+
+const NOT_AWAITING: Partial<Failover>[] = [
+  { takenMs: 1e12 },
+  { serviceNode: "pve1" },
+  { stage: "saved" },
+  { cause: "detected" },
+  { isBeingUndone: true },
+];
+
+for (const change of NOT_AWAITING)
+  it(`it ends if the only failover has ${JSON.stringify(change)}`, async (sim) => {
+    await sim.run("pve2", ({ here }) =>
+      editFailovers(here, "change it", (all) => all.filter(isOpen).map((one) => ({ ...one, ...change }))),
+    );
+    await sim.wait(10_000);
+    expect(stateOf(sim).isDecided).toBe(false);
+  });
+
+it("it ends if the guest has been given back by hand", async (sim) => {
+  moveConfig(sim.node("pve2"), "100", "pve1");
+  await sim.wait(10_000);
+  expect(stateOf(sim).isDecided).toBe(false);
+});
+
 it("it ends when the failover is undone", async (sim) => {
   await sim.run("pve2", failback({ guests: ["100"], undo: true }));
   await sim.wait(10_000);
@@ -149,8 +254,20 @@ it("it ends when the failover is undone", async (sim) => {
 });
 
 it("a quorum that the owner ends without a reboot stays ended", async (sim) => {
-  await reboot(sim);
+  await rebootOffline(sim);
+  await cutInternet(sim);
+  await untilSaid(sim, "works alone again, as");
   sim.node("pve2").expectedVotes = undefined;
+  await sim.wait(300_000);
+  expect(sim.node("pve2").canWrite).toBe(false);
+});
+
+it("a quorum that the owner has forced and ended since the boot stays ended", async (sim) => {
+  await rebootOffline(sim);
+  sim.node("pve2").expectedVotes = 1;
+  await sim.wait(10_000);
+  sim.node("pve2").expectedVotes = undefined;
+  await cutInternet(sim);
   await sim.wait(300_000);
   expect(sim.node("pve2").canWrite).toBe(false);
 });
@@ -169,7 +286,7 @@ it("it waits while no copies of /etc/pve are kept", async (sim) => {
   await reboot(sim);
   expect(stateOf(sim)).toEqual({ ...ENDED, isDecided: true });
   repair();
-  await sim.wait(120_000);
+  await sim.wait(180_000);
   expect(stateOf(sim)).toEqual(WORKS);
 });
 
@@ -213,6 +330,19 @@ for (const spec of NEVER_TWICE) {
       expect(sim.output.join()).toContain("Quorum does not return by itself");
     }));
 }
+
+it("a template on shared storage does not end it", async (sim) => {
+  await sim.addGuest("200", { on: "pve2", disks: ["shared"], running: false, config: "template: 1\n" });
+  sim.node("pve2").sync();
+  await reboot(sim);
+  expect(stateOf(sim)).toEqual(WORKS);
+});
+
+test("the QDevice's vote counts when a quorum is told from a forced one", () => {
+  const isForced = (qdeviceVotes: number) =>
+    isMinority({ ...partitionOf({ conf: confWith([1, 1, 1], qdeviceVotes) }), votes: 2, quorate: true });
+  expect([isForced(0), isForced(1)]).toEqual([false, true]);
+});
 
 test("two remaining nodes get no quorum by themselves", () =>
   simulate({ nodes: 4 }, async (sim) => {
