@@ -9,6 +9,8 @@ unpack() {
   *.bz2) bzip2 -dc -- "$1" ;;
   esac
 }
+# An interrupted copy resumes without another check, so no power failure may cut off an archive that has passed.
+sync -- "$1"
 case $1 in
 *.tar | *.vma) exec stat -c %s -- "$1" ;;
 esac

@@ -62,6 +62,19 @@ test("an archive is the owner's unless its log shows the hook, or a retention of
   expect(stdout.match(/^dump.*/gm)?.sort()).toEqual(["dump/vzdump-2.log", "dump/vzdump-3.log"]);
 });
 
+test.each(["tar", "tar.gz"])(
+  "an archive of the kind %s passes its check only once it is on the disk",
+  (kind) => {
+    const path = `dump/${BASE}.${kind}`;
+    const check = (sync: string) =>
+      runScript("storage/archives/check-archive.sh", [path], {
+        programs: { sync, stat: "", gzip: "", wc: "" },
+      });
+    const { status, calls } = check("");
+    expect([status, calls[0], check("exit 1").status]).toEqual([0, `sync -- ${path}`, 1]);
+  },
+);
+
 const PATH = "var/lib/vz/tailmox-backups";
 const FSTAB = "/dev/pve/root / ext4 defaults 0 1";
 const BEFORE = {
