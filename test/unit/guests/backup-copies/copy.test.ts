@@ -1,7 +1,13 @@
 /** The copy to the other site, through failures and beside other transfers. */
 
 import { expect, test } from "bun:test";
-import { ARCHIVES_PATH, COPIES_UNIT, INCOMING_PATH } from "../../../../src/model/records/backup-copies.ts";
+import { findWaiting } from "../../../../src/guests/backup-copies/waiting.ts";
+import {
+  ARCHIVES_PATH,
+  BACKUP_COPIES_STATE,
+  COPIES_UNIT,
+  INCOMING_PATH,
+} from "../../../../src/model/records/backup-copies.ts";
 import { rateOf } from "../../../../src/model/transfers/decide.ts";
 import { copyBackups } from "../../../../src/services/backup-copies.ts";
 import type { ArchiveFile } from "../../../sim/archives.ts";
@@ -10,6 +16,7 @@ import { readLarge, writeLarge } from "../../../sim/large-files.ts";
 import { damagedCopies, rsyncTraffic } from "../../../sim/programs/archive-copies.ts";
 import { runJobNow } from "../../../sim/programs/archive-jobs.ts";
 import { editConfig } from "../../../sim/programs/guest-tasks.ts";
+import { moveConfig } from "../../../sim/programs/guests.ts";
 import { connectTo, playHostNetworks } from "../../../sim/programs/host-networks.ts";
 import { isActive } from "../../../sim/programs/systemd.ts";
 import { killAtEachChange, type Simulator, simulate } from "../../../sim/simulator.ts";
@@ -17,6 +24,7 @@ import { limitUplinks, ratesOf } from "../../../sim/uplink.ts";
 import { largeWrite, siteOf } from "../../../sim/world.ts";
 import { mark } from "../../health/changed-hosts/homes.ts";
 import { passNight } from "../../setup/home-story.ts";
+import { before, failing } from "../failover/on-simulator.ts";
 import { bootHome, cutPower, failOverAll } from "../from-backup/two-homes.ts";
 import {
   backUpNow,
@@ -190,15 +198,92 @@ test("a damaged copy never replaces the previous one, and is reported if that go
     expectCopied(sim, second);
   }));
 
-test("an archive that a power failure has cut off is not copied, and the next one is", () =>
+const runService = (sim: Simulator) => sim.run("pve1", copyBackups, { isService: true });
+
+/** A copy begins, and fails before it has sent anything. */
+async function interruptCopy(sim: Simulator): Promise<void> {
+  const repair = failing(sim, /receive-archive\.sh prepare/);
+  await runService(sim);
+  repair();
+}
+
+/** Puts the archive of pve1 on a node, with another name or content. */
+function placeArchive(sim: Simulator, node: string, change: Partial<ArchiveFile>, name?: string): void {
+  const [own] = copiesOn(sim, "pve1");
+  const file = readLarge<ArchiveFile>(sim.node("pve1"), `${ARCHIVES_PATH}/${own}`);
+  writeLarge<ArchiveFile>(sim.node(node), `${ARCHIVES_PATH}/${name ?? own}`, file && { ...file, ...change });
+}
+
+const futureOf = (id: string) => `vzdump-lxc-${id}-2099_01_01-01_30_00.tar.gz`;
+
+test("nothing is copied until /etc/pve is known to be current, nor for a guest that has left", () =>
   simulate(PAIR, async (sim) => {
     const [first] = await secondNight(sim);
-    const [home, path] = [sim.node("pve1"), `${ARCHIVES_PATH}/${copiesOn(sim, "pve1")[0]}`];
-    const file = readLarge<ArchiveFile>(home, path);
-    writeLarge<ArchiveFile>(home, path, file && { ...file, isCutOff: true });
+    const repair = failing(sim, /^pve1: touch -c \/etc\/pve/);
+    await runService(sim);
+    repair();
+    moveConfig(sim.node("pve2"), "100", "pve2");
+    await runService(sim);
+    expect(lastWritesOn(sim, "pve2")).toEqual([first]);
+  }));
+
+test("a copy stops when its promise ends", () =>
+  simulate(PAIR, async (sim) => {
+    const [first] = await secondNight(sim);
+    before(sim, /send-archive/, () => sim.node("pve1").write(BACKUP_COPIES_STATE.path, undefined));
+    await runService(sim);
+    expect(lastWritesOn(sim, "pve2")).toEqual([first]);
+  }));
+
+test("the previous copy stays if the new one is gone again", () =>
+  simulate(PAIR, async (sim) => {
+    const [first] = await secondNight(sim);
+    sim.interceptors.push((line) => (line.includes("receive-archive.sh publish") ? {} : undefined));
+    await runService(sim);
+    expect([lastWritesOn(sim, "pve2"), promisesIn(sim)[0]?.obstacle?.code]).toEqual([[first], "failed"]);
+  }));
+
+test("a file that has only the archive's name is replaced, and an archive from a wrong clock stays", () =>
+  simulate(PAIR, async (sim) => {
+    const [, second] = await secondNight(sim);
+    placeArchive(sim, "pve2", { bytes: 1_000, disks: [] });
+    placeArchive(sim, "pve2", { disks: [] }, futureOf("100"));
+    await runService(sim);
+    expect([lastWritesOn(sim, "pve2")[0], copiesOn(sim, "pve2")[1]]).toEqual([second, futureOf("100")]);
+  }));
+
+test.each([
+  ["100", 1],
+  ["101", 2],
+])("a first copy beside a newer archive of guest %s leaves %i there", (id, count) =>
+  simulate(PAIR, async (sim) => {
+    await loadPair(sim);
+    await switchCopies(sim, "on");
+    await backUpNow(sim);
+    placeArchive(sim, "pve2", {}, futureOf(id));
+    await runService(sim);
+    expect(copiesOn(sim, "pve2")).toHaveLength(count);
+  }),
+);
+
+test("an interrupted copy goes on with its own archive as long as that exists", () =>
+  simulate(PAIR, async (sim) => {
+    await secondNight(sim);
+    await interruptCopy(sim);
+    placeArchive(sim, "pve1", {}, futureOf("100"));
+    const { waiting } = await sim.run("pve1", (cluster) => findWaiting(cluster, "pve1"));
+    expect(waiting).toMatchObject([{ archive: { name: copiesOn(sim, "pve1")[0] } }]);
+  }));
+
+test("an archive that a power failure has cut off is not copied, even after an interrupted copy, and the next one is", () =>
+  simulate(PAIR, async (sim) => {
+    const [first] = await secondNight(sim);
+    await interruptCopy(sim);
+    await backUpNow(sim);
+    placeArchive(sim, "pve1", { isCutOff: true });
     await copyNow(sim);
     expect(lastWritesOn(sim, "pve2")).toEqual([first]);
-    expect(promisesIn(sim)[0]?.obstacle?.reason).toContain("cannot be read to its end");
+    expect(sim.log.join()).toContain("cannot be read to its end");
     const [third = ""] = sim.write("100");
     await backUpNow(sim);
     await copyNow(sim);

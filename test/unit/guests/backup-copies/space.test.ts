@@ -1,14 +1,17 @@
 /** Neither archives nor vzdump's temporary files fill a file system or a pool. The simulated archives do not compress. */
 
 import { expect, test } from "bun:test";
-import { COPIES_PATH, INCOMING_PATH } from "../../../../src/model/records/backup-copies.ts";
+import { lacksRoom } from "../../../../src/guests/backup-copies/copy.ts";
+import { claimRoom, readRoom } from "../../../../src/guests/backup-copies/room.ts";
+import { ARCHIVES_PATH, COPIES_PATH, INCOMING_PATH } from "../../../../src/model/records/backup-copies.ts";
+import { copyBackups } from "../../../../src/services/backup-copies.ts";
 import { removeLarge } from "../../../sim/large-files.ts";
 import { zfsFillOf } from "../../../sim/pool-space.ts";
 import { rsyncTraffic } from "../../../sim/programs/archive-copies.ts";
 import { type Simulator, simulate } from "../../../sim/simulator.ts";
 import { fillThinPool } from "../../../sim/thin-pools.ts";
 import { passNight } from "../../setup/home-story.ts";
-import { failing } from "../failover/on-simulator.ts";
+import { errorOf, failing } from "../failover/on-simulator.ts";
 import { cutPower, failOverAll } from "../from-backup/two-homes.ts";
 import {
   backUpNow,
@@ -20,6 +23,7 @@ import {
   lastWritesOn,
   loadPair,
   PAIR,
+  type Pair,
   problemsIn,
   promisesIn,
   rootPeakOf,
@@ -178,18 +182,82 @@ test("a copy is given up if something else takes the space meanwhile", () =>
     expect(promisesIn(sim)[0]?.obstacle).toMatchObject({ code: "no-room", node: "pve2" });
   }));
 
+/** Both nodes have the archive of guest 100, which has 4 GiB. */
+async function copyOnce(sim: Simulator, pair?: Pair): Promise<void> {
+  await loadPair(sim, pair);
+  await switchCopies(sim, "on");
+  await backUpNow(sim);
+  await copyNow(sim);
+}
+
+type Claim = [
+  what: string,
+  stays: boolean,
+  given: { node?: string; path?: string; gib?: number; mark?: string },
+];
+
+test.each<Claim>([
+  ["that has been copied", false, {}],
+  ["that would not free enough", true, { gib: 5 }],
+  ["in another file system", true, { path: "/mnt/scratch" }],
+  ["from the other site", true, { node: "pve2" }],
+  ["that the owner has protected", true, { mark: ".tar.gz.protected" }],
+  ["that the owner has made", true, { mark: ".log" }],
+])("when space is short, an archive %s stays: %p", (_, stays, { node = "pve1", path, gib = 2, mark }) =>
+  simulate(PAIR, async (sim) => {
+    const storages = `${LOCAL}dir: scratch\n\tpath /mnt/scratch\n\tcontent iso\n\tnodes pve1\n`;
+    await copyOnce(sim, { storages, home: { local: [225, 18], scratch: [30] }, away: { local: [94, 4] } });
+    sim.node("pve1").write("/mnt/scratch/.keep", "");
+    if (mark)
+      sim.node(node).write(`${ARCHIVES_PATH}/${copiesOn(sim, node)[0]?.replace(".tar.gz", mark)}`, "");
+    const claiming = sim.run(node, async (cluster) => {
+      const { bytes } = await readRoom(cluster, cluster.here, path);
+      await claimRoom(cluster, cluster.here, bytes + gib * GIB, path);
+    });
+    expect([lacksRoom(await errorOf(claiming)), idsOn(sim, node)]).toEqual([stays, stays ? ["100"] : []]);
+  }),
+);
+
+test.each<[string, (sim: Simulator) => unknown, string[]]>([
+  ["resumes", () => undefined, ["prepare"]],
+  ["begins again without room for a second basis", (sim) => use(sim, "pve2", 70), ["rm", "prepare"]],
+  ["is given up without room for the archive", (sim) => use(sim, "pve2", 74), ["rm"]],
+  ["stays while the room is unknown", (sim) => failing(sim, /^pve2: df /), []],
+])("an interrupted copy %s", (_, change, expected) =>
+  simulate(PAIR, async (sim) => {
+    await copyOnce(sim);
+    await backUpNow(sim);
+    sim.node("pve2").write(`${INCOMING_PATH}/100/lock`, "");
+    change(sim);
+    sim.log.length = 0;
+    await sim.run("pve1", copyBackups, { isService: true });
+    expect<unknown>(sim.log.flatMap((line) => / (rm|prepare) /.exec(line)?.[1] ?? [])).toEqual(expected);
+  }),
+);
+
+const TRIO = { ...PAIR, nodes: 3, qdevice: false, namedSites: { home: ["pve1"], parents: ["pve2", "pve3"] } };
+
+test("no other node gets the copy after a mere failure, or once the first copy has arrived", () =>
+  simulate(TRIO, async (sim) => {
+    const repair = failing(sim, /^pve2: receive-archive/);
+    await copyOnce(sim);
+    repair();
+    await copyNow(sim);
+    await backUpNow(sim);
+    use(sim, "pve2", 78);
+    await copyNow(sim);
+    expect([idsOn(sim, "pve2"), idsOn(sim, "pve3")]).toEqual([["100"], []]);
+  }));
+
 test("a first copy goes to another node if the first one has no room", () =>
-  simulate(
-    { ...PAIR, nodes: 3, qdevice: false, namedSites: { home: ["pve1"], parents: ["pve2", "pve3"] } },
-    async (sim) => {
-      await loadPair(sim);
-      use(sim, "pve2", 78);
-      await switchCopies(sim, "on");
-      await passNight(sim);
-      await passNight(sim);
-      expect([idsOn(sim, "pve2"), idsOn(sim, "pve3"), await problemsIn(sim)]).toEqual([[], ["100"], []]);
-    },
-  ));
+  simulate(TRIO, async (sim) => {
+    await loadPair(sim);
+    use(sim, "pve2", 78);
+    await switchCopies(sim, "on");
+    await passNight(sim);
+    await passNight(sim);
+    expect([idsOn(sim, "pve2"), idsOn(sim, "pve3"), await problemsIn(sim)]).toEqual([[], ["100"], []]);
+  }));
 
 test("a container without a size is measured, and is not backed up while that fails", () =>
   simulate(PAIR, async (sim) => {
