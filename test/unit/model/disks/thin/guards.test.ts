@@ -132,12 +132,12 @@ it("a version is visible only once its configuration is stored, on either node",
   await add(sim);
   await owner(sim, "qm set 100 --memory 768");
   const lacking: string[] = [];
-  sim.interceptors.push(() => {
+  // Unlike an interceptor, this also runs just before a file is written.
+  sim.onChange.push(() => {
     for (const name of ["pve1", "pve2"])
       for (const { config } of versionsOn(sim, name))
         if (sim.node(name).read(`/var/lib/tailmox/thin-configs/${config}.conf`) === undefined)
           lacking.push(name);
-    return undefined;
   });
   await sim.runJob(JOB);
   expect(lacking).toEqual([]);
@@ -323,6 +323,47 @@ it("a point is taken once, and none while the guest is locked or has no configur
   expect(await takePoint(sim, "0100")).toEqual(first);
   beginBackupJob(sim.node("pve1"), "100");
   expect([await takePoint(sim, "0200"), pointsOn(sim, "pve1")]).toEqual(["busy", ["0100"]]);
+});
+
+it("a point of that name from an earlier guest is not taken for the present guest's", async (sim) => {
+  await add(sim);
+  await takePoint(sim, "0100");
+  await sim.runJob(JOB);
+  for (const field of ["tmx.history=0123", "tmx.serial=0"]) tag(sim, "pve1", /0100$/, field);
+  expect(await takePoint(sim, "0100")).toBe("busy");
+});
+
+test.each<[string, string, number]>([
+  ["a point", "tmx.takenOn=pve1", 0],
+  ["a sync", "tmx.takenFor=pve2", 1],
+  ["another node", "tmx.takenOn=pve3", 1],
+])("a new point clears only its own kind of unfinished version: one of %s", (_, field, staying) =>
+  simulate(THIN, async (sim) => {
+    await add(sim);
+    await takePoint(sim, "0100");
+    drop(sim, "pve1", /disk-1.*0100$/);
+    tag(sim, "pve1", /0100$/, field);
+    await takePoint(sim, "0200");
+    expect(namesOn(sim, "pve1", /0100$/)).toHaveLength(staying);
+  }),
+);
+
+it("a point that fails or finds the guest changed is never visible, and leaves no volume", async (sim) => {
+  await add(sim);
+  const repair = failing(sim, /lvrename/);
+  expect(await errorOf(takePoint(sim, "0100"))).toMatchObject({ code: expect.stringMatching(/^E_/) });
+  expect(namesOn(sim, "pve1", /_auto-/)).toEqual([]);
+  repair();
+  sim.onThinSnapshot = (node) => editConfig(node, "100", { memory: "768" });
+  expect([await takePoint(sim, "0200"), namesOn(sim, "pve1", /_auto-/)]).toEqual(["changed", []]);
+});
+
+it("the configuration of a version lacks the lock of the migration that has taken it", async (sim) => {
+  await add(sim);
+  editConfig(sim.node("pve1"), "100", { lock: "migrate" });
+  await takePoint(sim, "0100");
+  const [sync, point] = versionsOn(sim, "pve1");
+  expect(point).toMatchObject({ kind: "point", config: sync?.config });
 });
 
 it("a guest without versions gets a point while its target is off", async (sim) => {
