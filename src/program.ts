@@ -116,7 +116,7 @@ export async function runCommand(argv: readonly string[], groups = COMMANDS): Pr
 }
 
 /** `tailmox help COMMAND` is `--help` unless a page has that name. */
-function whatIsMeant(argv: readonly string[], commands: Commands): CommandLine {
+export function whatIsMeant(argv: readonly string[], commands: Commands): CommandLine {
   const line = findCommand(commands, argv);
   if (line.path[0] !== "help") return line;
   const words = line.rest.filter((word, at) => !word.startsWith("-") && line.rest[at - 1] !== "--log-file");

@@ -87,5 +87,9 @@ export function withMatchingRows(text: string, words: string): string {
 }
 
 function countPhrase(terms: readonly string[], phrase: readonly string[]): number {
-  return terms.filter((_, at) => phrase.every((term, offset) => terms[at + offset] === term)).length;
+  const [first = ""] = phrase;
+  let count = 0;
+  for (let at = terms.indexOf(first); at >= 0; at = terms.indexOf(first, at + 1))
+    if (phrase.every((term, offset) => terms[at + offset] === term)) count++;
+  return count;
 }

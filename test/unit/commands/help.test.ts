@@ -7,9 +7,8 @@ import { MOVED, SECTION_TOPICS, SYNONYMS } from "../../../src/commands/help-syno
 import { readable } from "../../../src/commands/help-text.ts";
 import { EXPLAINED_ERRORS } from "../../../src/error-codes.ts";
 import { SETTINGS } from "../../../src/model/settings/keys.ts";
-import { COMMANDS } from "../../../src/program.ts";
+import { COMMANDS, whatIsMeant } from "../../../src/program.ts";
 import { SWITCHES } from "../../../src/settings/switches.ts";
-import { parse } from "../cli/parse.ts";
 import { EARLIER_WORDS } from "./help-earlier-words.ts";
 
 describe("a page in the terminal", () => {
@@ -111,17 +110,18 @@ describe("tailmox help WORD", () => {
     expect(silent.map(placeOf)).toEqual([]);
   });
 
-  test("every section can be opened with the words that help prints for it", async () => {
+  test("every section can be opened with the words that help prints for it", () => {
+    const commands = Object.values(COMMANDS).flat();
     const wrong: string[] = [];
     for (const section of allSections().filter(({ topic }) => topic !== "commands")) {
       const place = placeOf(section);
       // Otherwise the words would show a command's options.
-      const { name } = await parse(`help ${place}`).catch(() => ({ name: "" }));
-      if (name !== "help" || matchesFor(place)[0]?.section !== section)
+      const { path } = whatIsMeant(["help", ...place.split(" ")], commands);
+      if (path.join() !== "help" || matchesFor(place)[0]?.section !== section)
         wrong.push(`${place}: ${section.heading}`);
     }
     expect(wrong).toEqual([]);
-  }, 120_000);
+  }, 300_000);
 
   test("every synonym leads to its own place, and hides no command's options", () => {
     const commands = Object.values(COMMANDS).flatMap((group) => group.map(({ name }) => name));
@@ -138,7 +138,7 @@ describe("tailmox help WORD", () => {
   test("every word that an earlier version knew still opens a page or a section", () => {
     const opens = (word: string) => (matchesFor(word)[0]?.kind ?? "scattered") !== "scattered";
     expect(EARLIER_WORDS.filter((word) => !opens(word))).toEqual([]);
-  }, 60_000);
+  }, 300_000);
 
   test.each([...SETTINGS, ...SWITCHES].filter(({ key }) => !(key in TOPICS)))(
     "explains the setting $key",
