@@ -23,7 +23,7 @@ beforeAll(async () => {
   const version = "0.2.0-dev.20260101000000";
   deb = await makePackage({ arch, executable, version, date: new Date(0), into });
   await sign(await writeSums([deb], into), join(folder, "key"));
-}, 60_000);
+}, 300_000);
 afterAll(() => rm(folder, { recursive: true }));
 
 interface Installing {

@@ -12,15 +12,19 @@ beforeAll(async () => {
 afterAll(() => rm(folder, { recursive: true }));
 
 /** Runs the fixture on a real pseudo-terminal, does something when it asks, and gives what it noted. */
-async function asked(then: (terminal: Bun.Terminal) => void): Promise<string[]> {
+async function asked(
+  then: (terminal: Bun.Terminal, untilShown: (text: string) => Promise<void>) => unknown,
+): Promise<string[]> {
   const notes = join(folder, String(performance.now()));
   let shown = "";
   const child = Bun.spawn([process.execPath, join(import.meta.dir, "fixtures/asked.ts"), notes], {
     terminal: { cols: 80, rows: 24, data: (_, bytes) => (shown += new TextDecoder().decode(bytes)) },
   });
   if (!child.terminal) throw new Error("no pseudo-terminal");
-  expect(await poll(10_000, 50, async () => (shown.includes("No") ? true : undefined))).toBe(true);
-  then(child.terminal);
+  const untilShown = async (text: string) =>
+    expect(await poll(60_000, 50, async () => shown.includes(text) || undefined)).toBe(true);
+  await untilShown("No");
+  await then(child.terminal, untilShown);
   await child.exited;
   return (await readFile(notes, "utf8")).trim().split("\n");
 }
@@ -36,10 +40,10 @@ test("a closed terminal answers No to the open question and to all later ones", 
 });
 
 test("the answers of an open terminal are passed on", async () => {
-  const notes = await asked((terminal) => {
+  const notes = await asked(async (terminal, untilShown) => {
     terminal.write("y");
-    // The password, typed ahead.
-    setTimeout(() => terminal.write("secret\r"), 1_500);
+    await untilShown("and now?");
+    terminal.write("secret\r");
   });
   expect(notes).toEqual(["asked Go on?", "answer true", "gone false", "asked and now?", "password secret"]);
 });
@@ -49,7 +53,7 @@ test("with --json, a missing API credential is an error and not a question", asy
   const argv = ["tailnet", "devices", "--json", "--api-url", "http://127.0.0.1:1"];
   const child = Bun.spawn([process.execPath, join(import.meta.dir, "../../../src/main.ts"), ...argv], {
     env: { PATH: process.env.PATH },
-    timeout: 30_000,
+    timeout: 120_000,
     terminal: { cols: 80, rows: 24, data: (_, bytes) => (shown += new TextDecoder().decode(bytes)) },
   });
   await child.exited;

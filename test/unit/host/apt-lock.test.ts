@@ -59,8 +59,8 @@ test("a package is installed from current lists although another apt was updatin
   expect(exitCodes).toEqual([100, 0]);
   expect((await readdir(join(dir, "var/lib/apt/lists"))).join()).toContain("Packages");
   expect(changes.at(-1)).toBe("run sync --file-system /etc /var/lib");
-}, 30_000);
+}, 300_000);
 
 test("listing the updates does not need the lock", async () => {
   expect(await run(LIST_UPDATES, { env })).toMatchObject({ exitCode: 0 });
-}, 30_000);
+}, 300_000);

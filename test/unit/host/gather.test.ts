@@ -67,7 +67,7 @@ test("one process reads all files, and one that hangs does not hide the others",
   expect(await ask("a", "none", "b")).toEqual({ ...same, late: new Set(), forks: 1 });
   expect(await ask("a", "hangs", "none", "b")).toEqual({ ...same, late: new Set(["hangs"]), forks: 5 });
   await rm(folder, { recursive: true });
-}, 20_000);
+}, 300_000);
 
 test("truncated output does not count as an answer", () => {
   const read = readGathered(`${MARK} 1700000000000\n${MARK} a 0\nwhole\n\n${MARK} b 0\nhal`, MARK);

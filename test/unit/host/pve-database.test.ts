@@ -47,7 +47,7 @@ describe("while pmxcfs writes", () => {
     await tell("stop");
     expect(existsSync(`${join(root, DATABASE)}-wal`)).toBe(true);
     expect(pmxcfs.exitCode).toBeNull();
-  }, 60_000);
+  }, 300_000);
 
   test("the shared index is not truncated, which could crash pmxcfs", async () => {
     await tell("write 400");

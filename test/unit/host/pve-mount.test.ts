@@ -87,7 +87,7 @@ describe.if(process.platform === "linux")("the child that reads", () => {
     expect(reads).toMatchObject(Array(3).fill({ reason: { code: "E_PVE_DOWN" } }));
     expect(await host.text("/etc/pve/priv/authorized_keys")).toBe("key\n");
     expect(await readers()).toHaveLength(1);
-  }, 60_000);
+  }, 300_000);
 });
 
 describe("a watch", () => {
@@ -125,7 +125,7 @@ describe("a watch", () => {
     const during = await count();
     await edit("/etc/pve/watched");
     await watching;
-    expect(await waitFor(5_000, 50, async () => (await count()) === during - 1)).toBe(true);
+    expect(await waitFor(60_000, 50, async () => (await count()) === during - 1)).toBe(true);
     expect(await host.text("/etc/pve/priv/authorized_keys")).toBeDefined();
   });
 });

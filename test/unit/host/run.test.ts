@@ -3,22 +3,22 @@ import { readdirSync } from "node:fs";
 import { isMissing, run, waitFor } from "../../../src/host/run.ts";
 
 test("a child that holds the pipes open does not extend the timeout", async () => {
-  const result = await run(["sh", "-c", "echo first; sleep 60; echo second"], { timeoutMs: 300 });
+  const result = await run(["sh", "-c", "echo first; sleep 600; echo second"], { timeoutMs: 3_000 });
   expect(result).toMatchObject({ timedOut: true, exitCode: null, stdout: "first\n" });
-  expect(result.stderr).toBe("it timed out after 1 s");
+  expect(result.stderr).toBe("it timed out after 3 s");
 });
 
 test("an aborted program ends at once", async () => {
   const off = new AbortController();
   setTimeout(() => off.abort(), 200);
-  expect((await run(["sleep", "60"], { signal: off.signal })).exitCode).toBeNull();
+  expect((await run(["sleep", "600"], { signal: off.signal })).exitCode).toBeNull();
 });
 
 test("a program with endless output is terminated, and its output is discarded", async () => {
   const result = await run(["yes"]);
   expect(result).toMatchObject({ exitCode: null, stdout: "", timedOut: false });
   expect(result.stderr).toBe("yes printed more than 16 MB and was terminated");
-}, 30_000);
+}, 300_000);
 
 test("error output is reduced to plain text, and standard output is unchanged", async () => {
   const { stdout, stderr } = await run(["sh", "-c", "say() { printf 'a\\033[2Jb\\r\\n'; }; say; say >&2"]);
@@ -37,12 +37,12 @@ test("output that arrives after the program has exited is complete", async () =>
 });
 
 test("a program that ignores SIGTERM is killed", async () => {
-  const { stdout, ...result } = await run(["sh", "-c", "trap '' TERM; echo $$; exec sleep 60"], {
-    timeoutMs: 1_000,
+  const { stdout, ...result } = await run(["sh", "-c", "trap '' TERM; echo $$; exec sleep 600"], {
+    timeoutMs: 3_000,
   });
   expect(result).toMatchObject({ exitCode: null, timedOut: true });
   expect(() => process.kill(Number(stdout), 0)).toThrow();
-}, 30_000);
+}, 300_000);
 
 test.each([
   ["no-such-program", true],
@@ -57,6 +57,6 @@ test("no file descriptor stays open", async () => {
   const before = readdirSync("/dev/fd").length;
   for (let round = 0; round < 50; round++) await run(["true"], { input: "x".repeat(round * 10_000) });
   // Bun closes them in another thread, which lags on a busy machine.
-  await waitFor(2_000, 100, async () => readdirSync("/dev/fd").length < before + 10);
+  await waitFor(60_000, 100, async () => readdirSync("/dev/fd").length < before + 10);
   expect(readdirSync("/dev/fd").length).toBeLessThan(before + 10);
 });

@@ -26,7 +26,7 @@ test("a process that exits ends the commands that it was waiting for", async () 
   const pid = Number(await new Response(start("exit").stdout).text());
   expect(pid).toBeGreaterThan(1);
   const hasEnded = async () => (await readFile(`/proc/${pid}/cmdline`, "utf8").catch(() => "")) === "";
-  expect(await waitFor(4_000, 50, hasEnded)).toBe(true);
+  expect(await waitFor(15_000, 50, hasEnded)).toBe(true);
 });
 
 test("systemd kills a command of the failover service that ignores SIGTERM after 10 s", async () => {

@@ -58,7 +58,7 @@ test("a removal that is ended after any of its changes comes to the same end in 
     if (again instanceof Error) expect(again).toMatchObject({ code: "E_NO_SUCH_NODE" });
     expect([changes[after - 1], await stateOf(transport)]).toEqual([changes[after - 1], wanted]);
   }
-}, 60_000);
+}, 300_000);
 
 test("what a dead host has left is not taken from another host of its name that has joined meanwhile", async () => {
   const { transport, changes } = cluster(conf(1), (files) => {

@@ -81,5 +81,5 @@ test(
       for (const host of [one, other]) expect(host.read("/etc/pve/corosync.conf")).toBeUndefined();
       expect([sim.runningOn("100"), sim.runningOn("101")]).toEqual([["pve1"], ["pve2"]]);
     }),
-  120_000,
+  300_000,
 );

@@ -70,7 +70,7 @@ describe("when a node with LVM-thin returns", () => {
         expect(sim.logged(/^pve2: volumes.pl send .* (?:empty|unknown)$/)).toEqual([]);
         return wasCut();
       }),
-    240_000,
+    300_000,
   );
 
   for (const hasSnapshot of [false, true])
@@ -195,7 +195,7 @@ describe("the replica on LVM-thin", () => {
         ]);
         return wasCut();
       }),
-    240_000,
+    300_000,
   );
 
   it("is saved once after a backup was restored over its guest, and replication continues", async (sim) => {

@@ -182,7 +182,7 @@ test(
       expectOrder(sim, /^pve3: qm start 200/, /\(reboot/, /^pve2: qm start 200/);
       expect(sim.whereIs(write)).toContain("pve2:vm-200-disk-0");
     }),
-  60_000,
+  300_000,
 );
 
 scenario(

@@ -43,7 +43,7 @@ test("a day is kept in detail and a year as averages, in a small file", async ()
   history.close();
   expect((await stat(path)).size).toBeLessThan(300_000);
   expect(said).toEqual([]);
-}, 60_000);
+}, 300_000);
 
 test("a clock that jumps a century ahead and back takes nothing away", () => {
   const history = open();

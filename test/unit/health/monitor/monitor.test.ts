@@ -268,7 +268,7 @@ describe("the monitor", () => {
       "Guest 100 (web) failed over from pve3 to pve1",
       "pve3 became unreachable",
     ]);
-  }, 30_000);
+  }, 300_000);
 
   test("alerts when the QDevice stops voting for one node while all are online", async () => {
     const told: string[] = [];

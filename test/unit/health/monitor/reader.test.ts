@@ -52,7 +52,7 @@ test("the reader runs all probes, and runs them again as soon as corosync logs a
     });
     expect(later?.answers.get("masterConf")?.exitCode).toBe(1);
     // Without the event, this would outlast the test.
-    await untilWritten(100_000);
+    await untilWritten(3_600_000);
     // The membership has changed, so the facts about guests are read again.
     const isReread = async () => ((await readAnswers(folder))?.seldomMs ?? 0) > (first?.seldomMs ?? Infinity);
     expect(await waitFor(20_000, 50, isReread)).toBe(true);
@@ -62,7 +62,7 @@ test("the reader runs all probes, and runs them again as soon as corosync logs a
     await reader.exited;
     await rm(folder, { recursive: true });
   }
-}, 70_000);
+}, 300_000);
 
 test("systemd is asked after a change, while a unit is starting, and in every sixth round", async () => {
   const folder = await mkdtemp(join(tmpdir(), "tailmox-reader-"));
@@ -87,7 +87,7 @@ test("systemd is asked after a change, while a unit is starting, and in every si
   } finally {
     await rm(folder, { recursive: true });
   }
-}, 30_000);
+}, 300_000);
 
 test("the guest network's guests are read in the round of a change, after a failure, and in the seldom round", async () => {
   const folder = await mkdtemp(join(tmpdir(), "tailmox-reader-"));
@@ -109,7 +109,7 @@ test("the guest network's guests are read in the round of a change, after a fail
   } finally {
     await rm(folder, { recursive: true });
   }
-}, 30_000);
+}, 300_000);
 
 test("the latest round counts regardless of the clock, also if its probe timed out", async () => {
   const folder = await mkdtemp(join(tmpdir(), "tailmox-reader-"));

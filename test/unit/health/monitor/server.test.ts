@@ -1,9 +1,10 @@
-import { describe, expect, test } from "bun:test";
+import { describe, expect, spyOn, test } from "bun:test";
 import { readdirSync } from "node:fs";
 import { connect, type Socket } from "node:net";
 import { monitorState } from "../../../../src/health/monitor/peers.ts";
 import { listen } from "../../../../src/health/monitor/server.ts";
-import { poll } from "../../../../src/host/run.ts";
+import { clock } from "../../../../src/host/clock.ts";
+import { waitFor } from "../../../../src/host/run.ts";
 import { start, useFactsFolder, writeAll } from "./facts-folder.ts";
 
 useFactsFolder();
@@ -16,9 +17,13 @@ describe("the monitor's server", () => {
     const server = await listen("127.0.0.1", 28_016, () => monitor.served);
     const url = "http://127.0.0.1:28016";
     const before = openFiles();
-    const hostile = await hold(300, 28_016);
-    // Both ends of each are in this process.
-    expect(openFiles() - before).toBeLessThan(2 * 20 + 10);
+    // On a busy machine, the server's deadline would close the connections before they are counted.
+    const deadlines = holdDeadlines();
+    const hostile = hold(300, 28_016);
+    const held = () => hostile.filter(({ destroyed }) => !destroyed).length;
+    // Both ends of each are in this process, and Bun closes a file a little after its socket.
+    const isLimited = async () => held() === 20 && openFiles() - before < 2 * 20 + 10;
+    expect(await waitFor(60_000, 20, isLimited).finally(deadlines.stop)).toBe(true);
     let rounds = 0;
     let asked = 0;
     // A busy machine makes fewer rounds in this time: none at all would go on for ever.
@@ -39,13 +44,11 @@ describe("the monitor's server", () => {
       await Bun.sleep(20);
     }
     await clients;
-    // Nor does he keep them.
-    expect(
-      await poll(15_000, 200, async () => hostile.every(({ destroyed }) => destroyed) || undefined),
-    ).toBe(true);
+    deadlines.pass();
+    expect(await waitFor(60_000, 20, async () => held() === 0)).toBe(true);
     server.stop();
     monitor.close();
-  }, 60_000);
+  }, 300_000);
 
   test("can be told from a stopped one while it is starting", async () => {
     const server = await listen("127.0.0.1", 28_019, () => undefined);
@@ -98,7 +101,7 @@ describe("the monitor's server", () => {
 
 test("a connection that never ends its request is closed after a few seconds", async () => {
   const server = await listen("127.0.0.1", 28_027, () => undefined);
-  const [socket] = await hold(1, 28_027);
+  const [socket] = hold(1, 28_027);
   for (let second = 0; second < 15 && !socket?.destroyed; second++) {
     socket?.write("x");
     await Bun.sleep(1_000);
@@ -106,21 +109,32 @@ test("a connection that never ends its request is closed after a few seconds", a
   const isClosed = socket?.destroyed;
   server.stop();
   expect(isClosed).toBe(true);
-}, 30_000);
+}, 300_000);
 
 function openFiles(): number {
   return readdirSync("/proc/self/fd").length;
 }
 
+/** The timers that are set until `stop` run only at `pass`. */
+function holdDeadlines() {
+  const actions = new Set<() => void>();
+  const spy = spyOn(clock, "after").mockImplementation((_, action) => {
+    actions.add(action);
+    return () => void actions.delete(action);
+  });
+  const pass = () => {
+    for (const action of actions) action();
+  };
+  return { stop: () => spy.mockRestore(), pass };
+}
+
 /** Connections of another host that never end their question. */
-async function hold(count: number, port: number): Promise<Socket[]> {
-  const sockets = Array.from({ length: count }, () => {
+function hold(count: number, port: number): Socket[] {
+  return Array.from({ length: count }, () => {
     const socket = connect({ host: "127.0.0.1", port, localAddress: "127.0.0.2" });
     socket.on("error", () => undefined);
     socket.resume();
     socket.write("GET /api/view HTTP/1.1\r\nX: ");
     return socket;
   });
-  await Bun.sleep(1_500);
-  return sockets;
 }

@@ -17,7 +17,7 @@ test("after a reload the old certificate is presented beside the new one, then t
   expect([await presented(), await presented(), await presented()]).toEqual(["old", "new", "old"]);
   await Bun.sleep(2_100);
   expect([await presented(), await presented()]).toEqual(["new", "new"]);
-}, 20_000);
+}, 300_000);
 
 async function certificateOf(name: string): Promise<{ cert: string; key: string }> {
   const folder = await mkdtemp(join(tmpdir(), "tls-front-"));

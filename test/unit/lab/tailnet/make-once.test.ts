@@ -28,12 +28,10 @@ test("a making that fails leaves nothing behind", async () => {
 
 test("of two that make it at once both end well, with the one that was first", async () => {
   const made = join(root, "made");
-  const make = (word: string, ms: number) =>
-    makeOnce(made, async (scratch) => {
-      await Bun.sleep(ms);
-      await writeFile(join(scratch, "file"), word);
-    });
-  await Promise.all([make("slow", 60), make("quick", 5)]);
+  await makeOnce(made, async (slow) => {
+    await makeOnce(made, (quick) => writeFile(join(quick, "file"), "quick"));
+    await writeFile(join(slow, "file"), "slow");
+  });
   expect(await readFile(join(made, "file"), "utf8")).toBe("quick");
   expect(await readdir(root)).toEqual(["made"]);
 });

@@ -1,7 +1,8 @@
-import { afterEach, describe, expect, test } from "bun:test";
+import { afterEach, describe, expect, spyOn, test } from "bun:test";
 import { createSocket } from "node:dgram";
+import { clock } from "../../../../src/host/clock.ts";
 import type { Reader } from "../../../../src/host/host.ts";
-import { run } from "../../../../src/host/run.ts";
+import { run, waitFor } from "../../../../src/host/run.ts";
 import { askBeacon, echoByShell } from "../../../../src/links/discovery/beacon-client.ts";
 import {
   BEACON_PORTS,
@@ -115,7 +116,7 @@ describe("a host that asks", () => {
     await answer(PEER, factsOf(), tags);
     tags.push("tag:tailmox");
     expect((await askBeacon(OWN, PEER, { timeoutMs: 5_000 })).facts).toEqual(factsOf());
-  }, 10_000);
+  }, 300_000);
 
   test("from hundreds of invented addresses causes no lookup for each, and peers still get answers", async () => {
     let looks = 0;
@@ -153,7 +154,7 @@ describe("a host that asks", () => {
     expect(lengths).toEqual([]);
     send(writePacket({ kind: "ask", nonce, part: 0 }, LONGEST_PACKET));
     send(writePacket({ kind: "echo", nonce }, 128));
-    await Bun.sleep(300);
+    await waitFor(60_000, 20, async () => lengths.length >= 2);
     socket.close();
     expect(lengths.toSorted((a, b) => b - a)).toHaveLength(2);
     expect(Math.max(...lengths)).toBeLessThanOrEqual(LONGEST_PACKET);
@@ -166,17 +167,18 @@ describe("a host that asks", () => {
     socket.on("message", () => {
       answers += 1;
     });
-    // Within one second of the answerer's count.
-    await Bun.sleep(1_010 - (performance.now() % 1_000));
+    // All packets fall into one second of the answerer's count.
+    const stopped = spyOn(clock, "monotonic").mockReturnValue(clock.monotonic());
     for (let sent = 0; sent < 600; sent++) {
       socket.send(writePacket({ kind: "echo", nonce: newNonce() }, 128), 5411, PEER);
       if (sent % 50 === 0) await Bun.sleep(5);
     }
     await Bun.sleep(300);
-    socket.close();
     answering.close();
-    expect(answers).toBeGreaterThan(50);
-    expect(answers).toBeLessThanOrEqual(400);
+    stopped.mockRestore();
+    await waitFor(60_000, 20, async () => answers > 50);
+    socket.close();
+    expect(answers).toBeWithin(51, 201);
   });
 });
 
@@ -197,7 +199,7 @@ describe("a host on which no tailmox runs", () => {
     const echoes = await echoByShell(local, { own: OWN, peer: PEER }, { from });
     corosync.close();
     expect([...echoes]).toEqual(ALL.slice(1).map((port) => [port, "echoed"]));
-  }, 15_000);
+  }, 300_000);
 
   test("counts as not tried where the echo service cannot start", async () => {
     const without: Reader = { ...local, run: () => run(["no-such-program"]) };

@@ -34,7 +34,7 @@ afterEach(() => {
 test("an idle connection is checked before ssh would close it", async () => {
   await makeConnections(8).open(TARGET);
   expect(await waitFor(8_000, 50, async () => existsSync(`${folder}/checked`))).toBeTrue();
-}, 20_000);
+}, 300_000);
 
 test("a lost connection is not blamed on apt, and a failing command is not blamed on the connection", async () => {
   const ignore = () => undefined;

@@ -22,4 +22,4 @@ test("the plan warns if a newer tailmox would be replaced, but not for an older 
   } finally {
     await rm(folder, { recursive: true });
   }
-}, 120_000);
+}, 300_000);

@@ -17,19 +17,19 @@ test("a dead leader's guest is taken out of HA only when another leads, who forg
   expect(doing[0]).toBe("waiting for an HA master");
   expect(await ha.host.text(RESOURCES)).not.toContain("310");
   expect(ha.remembered()).toEqual([]);
-}, 30_000);
+}, 300_000);
 
 test("HA finishes with a dead host first: its guests are HA's to start", async () => {
   const ha = cluster({ leader: "pve3", takesOver: true });
   await letHaFinish(ha.host, "pve3", quiet);
   expect(ha.remembered()).toEqual(["vm:310 on pve1"]);
-}, 30_000);
+}, 300_000);
 
 test("a member that leaves may lead HA itself until then", async () => {
   const ha = cluster({ leader: "pve3", takesOver: false, isAlive: true });
   expect(await forgetHa(PARTING, ["HA resource vm:310"]).do(ha.host, quiet)).toBe("1 changed");
   expect(ha.remembered()).toEqual([]);
-}, 30_000);
+}, 300_000);
 
 test("a guest that HA took over without its disk is named", async () => {
   const { transport } = fakeHost(

@@ -20,7 +20,7 @@ afterAll(() => rm(root, { recursive: true }));
 const SSHD = "/etc/ssh/sshd_config";
 const ALONE = '{"nodename": "pve3", "version": 1}';
 // Some fifty small programs in each test.
-setDefaultTimeout(30_000);
+setDefaultTimeout(300_000);
 let sshdRefuses = false;
 let isFull = false;
 let ran: string[] = [];

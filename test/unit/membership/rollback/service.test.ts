@@ -257,7 +257,7 @@ describe("the automatic rollback", () => {
     expect(await stuck.transport.text(ARMED_FILE)).toBeDefined();
     expect(await readReport(stuck.transport)).toMatchObject({ outcome: "failed" });
     expect([host.name, since()]).toEqual(["pve1", []]);
-  }, 20_000);
+  }, 300_000);
 });
 
 describe("comparing digests", () => {

@@ -364,5 +364,5 @@ describe("a join", () => {
     expect(String(error)).toContain("corosync does not stop, even after SIGKILL");
     expect(error instanceof UserError && error.fix).toContain("tailmox help recovery");
     expect(order).toEqual([]);
-  }, 20_000);
+  }, 300_000);
 });

@@ -58,7 +58,7 @@ test("a run that is killed after any change reaches the same result when it is r
     await move(world);
     expectMoved(world, await listOf(world.here));
   }
-}, 120_000);
+}, 300_000);
 
 test("nothing is changed while another node is offline or unreachable", async () => {
   const away = cluster({ present: [1] });

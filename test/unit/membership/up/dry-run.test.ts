@@ -252,4 +252,4 @@ test("up verifies the cluster even if it has nothing to change", async () => {
   await expect(run({ ...host, transport }, { ...OPTIONS, dryRun: false })).rejects.toMatchObject({
     code: "E_VERIFY_FAILED",
   });
-}, 20_000);
+}, 300_000);

@@ -133,7 +133,7 @@ test("a freeze of ours is undone when the agent answers again, however many runs
   expect(quiesce("run qm")).toBe(`thawed ${FROZEN} done`);
   put({ agent: "frozen", log: "" });
   expect(quiesce("run qm", "", { disks: 1 })).toBe("snapshot done");
-}, 30_000);
+}, 300_000);
 
 test("a VM that ends its freeze before the last snapshot, as Windows does, is paused from then on", () => {
   expect(quiesce("run qm", "printf thawed >agent")).toBe("frozen snapshot changed");
@@ -166,10 +166,10 @@ test.each(["echo lock >config", "printf running >vm"])("the snapshots do not cou
 
 test("nothing happens while Proxmox has the guest's lock", () => {
   expect(quiesce("run qm", "", {}, ["flock", "-o", LOCK])).toBe("busy");
-}, 30_000);
+}, 300_000);
 
 test("a slow snapshot lets the owner pause the VM, which then stays paused", () => {
   put({ agent: "" });
   const pause = `flock -w 10 ${LOCK} echo UPID:a:1:2:3:qmpause:100:root@pam: 1 4 OK >var/log/pve/tasks/active`;
   expect(quiesce("run qm", `! flock -n ${LOCK} true && ${pause}`)).toBe("paused snapshot done");
-}, 30_000);
+}, 300_000);

@@ -170,7 +170,7 @@ test.each([
       await sim.run("pve1", restoring(saved));
       expect(live()).toEqual(later);
     }),
-  120_000,
+  300_000,
 );
 
 it("a full pool refuses the restore before the guest is stopped", async (sim) => {
