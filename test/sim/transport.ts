@@ -10,6 +10,7 @@ import { noJournal } from "../../src/host/log.ts";
 import type { RunOptions, RunResult } from "../../src/host/run.ts";
 import {
   END_USERS,
+  LIST_HOLDERS,
   MEASURE_FREED,
   READ_COUNT,
   REPAIR_POOL,
@@ -50,7 +51,8 @@ const SCRIPT_NAMES = new Map(
 SCRIPT_NAMES.set(RUN_LVM[2], "lvm.pl").set(REPAIR_POOL[2], "pool.pl").set(THIN_BLOCKS[2], "volumes.pl");
 SCRIPT_NAMES.set(MEASURE_FREED[2], "freed.pl")
   .set(READ_COUNT[2], "counters.pl")
-  .set(END_USERS[2], "users.pl");
+  .set(END_USERS[2], "users.pl")
+  .set(LIST_HOLDERS[2], "udev.pl");
 
 /** Names a script of src/ by its file, whether it is passed as text or was installed. */
 function normalize(argv: readonly string[]): readonly string[] {

@@ -153,6 +153,16 @@ export const GUEST_FILES: readonly Installed[] = [
     removedBy: "A reboot",
   },
   {
+    names: ["/run/udev/rules.d/57-tailmox.rules"],
+    purpose:
+      "Keeps udev from examining replicas, saved data and clones on LVM-thin, so that the node does not assemble a guest's RAID from them",
+    createdBy: "Each change of a thin volume",
+    removedBy: "A reboot",
+    leave: "delete",
+    undo: "delete",
+    apt: "remove",
+  },
+  {
     names: ["/var/lib/tailmox/thin-pools.json"],
     purpose: "The space and the health of the thin pools, and what tailmox has given up for lack of space",
     createdBy: "`tailmox-thin.service`",

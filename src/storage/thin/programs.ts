@@ -12,29 +12,33 @@ import lvm from "./scripts/lvm.pl" with { type: "text" };
 import metadata from "./scripts/metadata.pl" with { type: "text" };
 import pool from "./scripts/pool.pl" with { type: "text" };
 import repair from "./scripts/repair.pl" with { type: "text" };
+import udev from "./scripts/udev.pl" with { type: "text" };
 import users from "./scripts/users.pl" with { type: "text" };
 import volumes from "./scripts/volumes.pl" with { type: "text" };
 
 /** Runs LVM commands, which are separated by ";", where nothing of ours can kill them. It stops at the first failure. */
-export const RUN_LVM = program("run_lvm", [lvm]);
+export const RUN_LVM = program("run_lvm", []);
 
 /** Takes VG/POOL, clears up after an interrupted run, and prints a line for each repair. */
-export const REPAIR_POOL = program("repair_pool", [lvm, pool, device, metadata, repair]);
+export const REPAIR_POOL = program("repair_pool", [pool, device, metadata, repair]);
 
 /** Reads and writes the contents of volumes. scripts/volumes.pl lists its commands. */
-export const THIN_BLOCKS = program("run_verb", [lvm, pool, device, metadata, compress, blocks, volumes]);
+export const THIN_BLOCKS = program("run_verb", [pool, device, metadata, compress, blocks, volumes]);
 
 /** Takes VG/POOL, and measures sets of volumes. It activates nothing, and releases the metadata that it reserves. */
-export const MEASURE_FREED = declareReading(program("print_freed", [lvm, pool, device, metadata, freed]));
+export const MEASURE_FREED = declareReading(program("print_freed", [pool, device, metadata, freed]));
 
 /** Takes VG/POOL, and prints the higher of its two counters. */
-export const READ_COUNT = declareReading(program("print_count", [lvm, pool, device, metadata, counters]));
+export const READ_COUNT = declareReading(program("print_count", [pool, device, metadata, counters]));
 
 /** Sends SIGTERM to the programs that have a volume or a lock open. */
-export const END_USERS = program("end_users", [lvm, pool, users]);
+export const END_USERS = program("end_users", [pool, users]);
+
+/** Takes volumes as VG/LV, and prints a sentence for each device that the kernel has built on one of them. */
+export const LIST_HOLDERS = declareReading(program("print_holders", []));
 
 function program(entry: string, files: readonly string[]) {
-  return ["perl", "-e", `${files.join("")}main(\\&${entry});\n`, "--"] as const;
+  return ["perl", "-e", `${[lvm, udev, ...files].join("")}main(\\&${entry});\n`, "--"] as const;
 }
 
 /** The scripts exit with this status if the pool is too full, and with 1 after any other failure. */

@@ -4,7 +4,7 @@ import type { Argv, Host, Reader } from "../../host/host.ts";
 import { isMissing, waitFor } from "../../host/run.ts";
 import { deviceName, POOL_STATUS } from "./health.ts";
 import { findLv, type LvName, lvPath } from "./list.ts";
-import { END_USERS, thinFailure } from "./programs.ts";
+import { END_USERS, LIST_HOLDERS, thinFailure } from "./programs.ts";
 
 export interface PoolStatus extends LvName {
   readonly sizeBytes: number;
@@ -65,6 +65,11 @@ async function ask(host: Reader, argv: Argv): Promise<string> {
   const result = await host.run(argv, { timeoutMs: 20_000 });
   if (result.exitCode === 0 || isMissing(result)) return result.stdout;
   throw thinFailure(host.name, "dmsetup", result);
+}
+
+/** Names the devices of the node that keep a volume open, such as a RAID array that udev has assembled. */
+export async function describeHolders(host: Reader, lv: LvName): Promise<string> {
+  return (await host.run([...LIST_HOLDERS, lvPath(lv)], { timeoutMs: 20_000 })).stdout.trimEnd();
 }
 
 /** The commands with which the owner sees where a volume is mounted, and which processes have it open. */

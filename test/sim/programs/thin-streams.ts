@@ -230,6 +230,8 @@ export function thinStream(
 }
 
 export const programs: Record<string, Program> = {
+  // A simulated node has no udev, and so nothing builds a device on a volume.
+  "udev.pl": () => "",
   "users.pl"({ node, args: [kind, path = ""] }) {
     // A simulated reservation of ours takes no time.
     const users = kind === "lock" ? [] : [...(node.volumes.get(path)?.lv?.users ?? [])];

@@ -17,7 +17,7 @@ import {
   unsealLv,
 } from "../../../storage/thin/lvm.ts";
 import { thinFailure } from "../../../storage/thin/programs.ts";
-import { showUsers } from "../../../storage/thin/status.ts";
+import { describeHolders, showUsers } from "../../../storage/thin/status.ts";
 import {
   guestOfDisk,
   isSaved,
@@ -162,7 +162,7 @@ export async function deleteVolumes(cluster: Cluster, copies: readonly Copy[]): 
   for (const { node, thin, volumes } of found) {
     // Without its pool, saved data would seem to be gone, and its record would be dropped.
     for (const volume of volumes.filter(isSaved)) thin.placeOf(volume);
-    assertClosed(
+    await assertClosed(
       node,
       volumes.filter(isSaved).flatMap((volume) => partsOf(thin, volume)),
     );
@@ -204,11 +204,12 @@ export function versionsOfSaved({ volumes }: ThinNode, saved: string): Map<strin
   return new Map(own.map(([name, lv]) => [name.slice(prefix.length), lv]));
 }
 
-export function assertClosed({ name }: Host, lvs: readonly Lv[]): void {
+export async function assertClosed(node: Host, lvs: readonly Lv[]): Promise<void> {
   const open = lvs.find(({ isOpen }) => isOpen);
   if (!open) return;
+  const { name } = node;
   throw new UserError("E_RESTORE_POINT", `${lvPath(open)} on ${name} is in use`, {
-    likely: "it is mounted, or a guest has it open",
+    likely: (await describeHolders(node, open)) || "it is mounted, or a guest has it open",
     fix: `on ${name}, see what uses it: ${showUsers(open)}. End that, then run the same command again`,
   });
 }

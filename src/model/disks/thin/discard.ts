@@ -124,7 +124,7 @@ export async function discardPresent(cluster: Cluster, change: DataSwitch): Prom
       ]);
   }
   const disks = change.disks.flatMap(({ volume }) => thin.volumes.get(volume) ?? []);
-  assertClosed(node, disks);
+  await assertClosed(node, disks);
   await deleteVersion(node, ...laterVersions(thin, change));
   await removeLvs(node, disks);
 }

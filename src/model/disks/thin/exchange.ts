@@ -46,7 +46,7 @@ export async function exchangeVolumes(
     () => readThin(node),
     (one) => !involved(one).some(({ isOpen }) => isOpen),
   );
-  assertClosed(node, involved(thin));
+  await assertClosed(node, involved(thin));
   await returnSnapshots(cluster, thin, change, wanted);
   if (change.kind === "undelete" || change.disks.some(({ saved }) => versionsOfSaved(thin, saved).size > 0))
     await completePoints(node, change.guest);

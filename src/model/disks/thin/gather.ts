@@ -54,7 +54,7 @@ export async function gatherVolumes(
   for (const { saved, from } of change.disks) {
     if (from === undefined) {
       await unmountVolume(node, thin, saved);
-      assertClosed(node, partsOf(thin, saved));
+      await assertClosed(node, partsOf(thin, saved));
     } else if (!thin.volumes.has(saved) && !findSnapshot(thin, from))
       await fetchSnapshot(cluster, from, saved, send);
   }
@@ -76,7 +76,7 @@ async function moveSaved(cluster: Cluster, change: DataSwitch, from: PveNode, sa
   const thin = await readThin(from);
   const parts = partsOf(thin, saved);
   await unmountVolume(from, thin, saved);
-  assertClosed(from, parts);
+  await assertClosed(from, parts);
   const named = parts.flatMap((part) => [...thin.volumes].filter(([, lv]) => lv === part));
   // The disk goes first, so that its snapshots can build on it.
   for (const [name, lv] of named.toReversed()) {

@@ -64,7 +64,7 @@ export async function demote(
     return lv && (hasLeft || areLinked(lv, base)) ? { volume, lv, base } : [];
   });
   const lvs = disks.map(({ lv }) => lv);
-  assertUnused(node, lvs);
+  await assertUnused(node, lvs);
   const takenMs = savedMs ?? freeTime(await readFailovers(cluster.here, id), id, clock.now());
   const saved = { guest: id, takenMs };
   const text = hasLeft ? await readSavedConfig(node, saved) : undefined;

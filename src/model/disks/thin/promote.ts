@@ -147,7 +147,7 @@ async function clearNames(
     present || snapshotsOf(thin, volume).size > 0 ? volume : [],
   );
   if (names.length === 0) return;
-  assertUnused(
+  await assertUnused(
     node,
     disks.flatMap(({ present }) => present ?? []),
   );

@@ -4,7 +4,7 @@ import { UserError } from "../../../errors.ts";
 import type { Host } from "../../../host/host.ts";
 import { type Lv, lvPath } from "../../../storage/thin/list.ts";
 import { renameLv, tagLv } from "../../../storage/thin/lvm.ts";
-import { showUsers } from "../../../storage/thin/status.ts";
+import { describeHolders, showUsers } from "../../../storage/thin/status.ts";
 import { unsharedBytes } from "../../../storage/thin/transfer.ts";
 import { SAVED_PREFIX } from "../../../storage/volume-names.ts";
 import { nameOf, type SavedDisk } from "../../records/failovers.ts";
@@ -34,7 +34,7 @@ export function savedOn(node: string, { volumes }: ThinNode, record: SavedScope)
 export async function keepVolume(node: Host, thin: ThinNode, name: string, saved: string, fork?: Fork) {
   const lv = thin.volumes.get(name);
   if (!lv) return;
-  assertUnused(node, [lv]);
+  await assertUnused(node, [lv]);
   // A pool that is too full for this must not keep the data from being saved.
   const bytes = await unsharedBytes(node, lv, fork?.lv).catch(() => lv.mappedBytes ?? lv.sizeBytes);
   await tagLv(node, lv, {
@@ -51,14 +51,15 @@ export async function keepSnapshots(node: Host, thin: ThinNode, name: string, sa
 }
 
 /** LVM would rename a volume under a guest that is writing to it. */
-export function assertUnused({ name }: Host, lvs: readonly Lv[]): void {
+export async function assertUnused(node: Host, lvs: readonly Lv[]): Promise<void> {
   const open = lvs.find(({ isOpen }) => isOpen);
   if (!open) return;
+  const { name } = node;
   throw new UserError(
     "E_COPY_IN_THE_WAY",
     `${lvPath(open)} on ${name} cannot be set aside while it is in use`,
     {
-      likely: "it is mounted, or a guest or a backup has it open",
+      likely: (await describeHolders(node, open)) || "it is mounted, or a guest or a backup has it open",
       fix: `on ${name}, see what uses it: ${showUsers(open)}`,
     },
   );

@@ -183,7 +183,7 @@ export async function saveChanges(sides: Sides, failover: Failover): Promise<boo
   const setup = await findSetup(config, guest);
   const why = (await whyInUse(sides, guest)) ?? (setup && live && whyStranded(setup, failed, thin, live));
   if (why) throw new Error(why);
-  assertUnused(
+  await assertUnused(
     failed,
     all.map(([, lv]) => lv),
   );

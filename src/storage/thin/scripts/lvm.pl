@@ -1,5 +1,5 @@
 # Runs LVM commands where nothing of tailmox can kill them. programs.ts joins the files of this directory into programs,
-# which all begin with this one.
+# which all begin with this one and udev.pl.
 use strict;
 use warnings;
 use POSIX ();
@@ -17,7 +17,8 @@ sub main {
     my $error = $@;
     $SIG{$_} = sub { } for qw(TERM INT HUP PIPE);
     eval { $_->(); 1 } or print STDERR $@ for reverse @cleanups;
-    print STDERR $error;
+    # Neither LVM nor the kernel says what keeps a volume busy.
+    print STDERR $error, $error =~ /busy|in use|used by another device/ ? describe_holders(@ARGV) : ();
     POSIX::_exit($has_worked ? 0 : $failure_status);
 }
 
@@ -42,6 +43,7 @@ sub run_lvm {
 # table of the pool (docs/dev/facts/lvm-thin.md#refused-volumes).
 sub lvm {
     my @command = @_;
+    hide_from_udev();
     return if eval { run_shielded('backup/archive=0', @command); 1 };
     die $@ if $@ !~ /^Cannot create new thin volume, .* reached threshold/m;
     return run_shielded('backup/archive=0 activation/thin_pool_autoextend_threshold=100', @command);

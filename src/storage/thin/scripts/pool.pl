@@ -14,8 +14,6 @@ sub output_of {
     return $text;
 }
 
-sub device_name { return $_[0] =~ s/-/--/gr =~ s{/}{-}r }
-
 sub device_info { return output_of(qw(dmsetup info -c --noheadings -o), $_[1], device_name($_[0])) =~ s/\s//gr }
 
 sub tell_pool { output_of('dmsetup', 'message', device_name($_[0]) . '-tpool', 0, $_[1]) }

@@ -149,7 +149,7 @@ export class FilePool {
   /** The script can reach neither this machine's devices nor its LVM. Not every file system has direct I/O. */
   argv(program: readonly [string, string, string, "--"], ...args: string[]): Argv {
     const script = program[2]
-      .replace(/(?<=['"])\/(?=dev\/(?!null)|run|var\/lib)/g, `${this.dir}/`)
+      .replace(/(?<=['"])\/(?=dev\/(?!null)|run|sys\/|var\/lib)/g, `${this.dir}/`)
       .replace(":/usr/sbin:/sbin", "")
       .replace("Fcntl::O_DIRECT()", "0");
     return ["env", `PATH=${this.dir}/bin:/usr/bin:/bin`, "perl", "-e", this.prelude + script, "--", ...args];
