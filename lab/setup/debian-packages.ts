@@ -31,6 +31,15 @@ export const FOR_LABS: Packages = {
   "libcmap-dev": "provides corosync's configuration library",
 };
 
+/** What the whole machine needs, which runs without a lab of containers. */
+export const FOR_WHOLE_MACHINE: Packages = {
+  "qemu-system-x86": "emulates the whole machine",
+  mmdebstrap: "builds its root file system",
+  "debian-archive-keyring": "verifies its Debian packages",
+  e2fsprogs: "writes its root file system to its disk",
+  "openssh-client": "runs commands in it",
+};
+
 /** What the tests need besides. */
 export const FOR_TESTS: Packages = {
   ...FOR_LABS,
