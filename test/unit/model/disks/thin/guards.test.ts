@@ -26,6 +26,7 @@ import {
   drop,
   expectCurrent,
   it,
+  listTask,
   liveData,
   namesOn,
   open,
@@ -364,6 +365,12 @@ it("the configuration of a version lacks the lock of the migration that has take
   await takePoint(sim, "0100");
   const [sync, point] = versionsOn(sim, "pve1");
   expect(point).toMatchObject({ kind: "point", config: sync?.config });
+});
+
+it("no point is taken during a task that changes a disk without a lock", async (sim) => {
+  await add(sim);
+  listTask(sim, "pve1", "resize", true);
+  expect([await takePoint(sim, "0100"), pointsOn(sim, "pve1")]).toEqual(["busy", []]);
 });
 
 it("a guest without versions gets a point while its target is off", async (sim) => {
