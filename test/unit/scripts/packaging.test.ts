@@ -53,6 +53,15 @@ test.each([
   });
 });
 
+test("a removal advises tailmox undo only if that has something to revert", () => {
+  const backup = { "var/lib/tailmox/backups/hosts": "" };
+  const said = (files: Record<string, string>) => runInRoot("postrm", "remove", { files }).stdout;
+  expect(said(backup)).toBe("");
+  expect(said({ ...backup, "etc/systemd/system/corosync.service.d/tailmox.conf": "" })).toMatch(
+    /tailmox\.conf\n.*var\/lib\/tailmox\n.*tailmox undo/,
+  );
+});
+
 test("a removal names a command that deletes the restore points, and no other snapshot", () => {
   const point = "my pool/vm-100-disk-0@__replicate_tailmox-point-20261228-2347";
   const others = "rpool/vm-100-disk-0@mine rpool/vm-100-disk-0@__replicate_100-0_5__";
