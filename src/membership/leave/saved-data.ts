@@ -15,6 +15,7 @@ import {
   isRestorePoint,
   nameOf,
 } from "../../model/records/failovers.ts";
+import { MEASURE_WITHIN_MS } from "../../model/versions/cost.ts";
 
 export function hasRecord(record: FailoverRecord): UserError {
   const { guest, fromNode } = record;
@@ -65,7 +66,7 @@ export interface Leftovers {
 
 /** The node has left by now, so a pool that does not answer must not fail the command. */
 export function readLeftovers(cluster: Cluster, node: string): Promise<Leftovers> {
-  return readFootprint(cluster, node).then(
+  return readFootprint(cluster, node, MEASURE_WITHIN_MS).then(
     (leftovers) => ({ leftovers }),
     (error: unknown) => ({ leftoversError: reasonOf(error) }),
   );

@@ -132,6 +132,7 @@ describe.each(["thin", "zfs"] as const)("on %s", (storage) => {
       const { text, leftovers = [] } = await leave(sim, "pve1", { acceptRisk: ["no-contact"] });
       expect(sim.output.join("\n")).toContain("Saved data stays in this host's pools");
       expect(text).toContain("tailmox keeps this in the pools of pve1");
+      expect(text).not.toContain("could not be measured");
       for (const { command } of leftovers) expect(text).toContain(command);
       await sim.wait(10_000);
       if (by === "leave") for (const { command } of leftovers) await follow(sim, "pve1", command);
