@@ -8,7 +8,7 @@ import (
 	"syscall"
 )
 
-var subvolume = regexp.MustCompile(`^\w[\w/-]*[/-](subvol|basevol)-\d+-disk-\d+$`)
+var subvolume = regexp.MustCompile(`^\w[\w/-]*[/-](subvol|basevol)-\d+-(disk|rehearsal)-\d+$`)
 
 // A file with this suffix says that the directory beside it is left from a subvolume that has been renamed.
 const renamedMark = ".renamed"
