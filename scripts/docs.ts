@@ -25,6 +25,7 @@ import { SWITCHES } from "../src/settings/switches.ts";
 import { mechanismsPage } from "./activities.ts";
 import { hostChanges } from "./host-changes.ts";
 import { describeChoice } from "./setup-choices.ts";
+import { requirementsPage } from "./tested.ts";
 
 /** The pages that `npm run docs` writes. */
 export const WRITTEN: Readonly<Record<string, () => string>> = {
@@ -33,6 +34,7 @@ export const WRITTEN: Readonly<Record<string, () => string>> = {
   "docs/dev/mechanisms.md": mechanismsPage,
   "docs/reference/host-changes.md": hostChanges,
   "docs/reference/settings.md": settingsPage,
+  "docs/reference/requirements.md": requirementsPage,
 };
 
 const SETTINGS_HEAD = "| Key | Default | `setup` chooses | Meaning |\n|---|---|---|---|\n";

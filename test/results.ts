@@ -1,5 +1,5 @@
-// What `npm run test:long` remembers, so that a run of several hours can be interrupted and continued. Each result is
-// stored with a digest of its sources, and counts only for as long as that digest stays the same.
+// What `npm run test:long` and `npm run acceptance` remember, so that a long run can be interrupted and continued. Each
+// result is stored with a digest of its sources, and counts only for as long as that digest stays the same.
 import { createHash } from "node:crypto";
 import { existsSync } from "node:fs";
 import { mkdir, readFile, rename, writeFile } from "node:fs/promises";
@@ -23,24 +23,36 @@ export interface Counts {
   skipped: number;
 }
 
+export const Verdict = z.enum(["pass", "fail", "skip"]);
+
+export interface Outcome extends Counts {
+  /** By the test's full title. */
+  readonly tests?: Readonly<Record<string, z.infer<typeof Verdict>>>;
+}
+
 const Result = z.object({
   sources: z.string(),
+  /** It is missing unless the sources were those of a commit. */
+  commit: z.string().optional(),
   date: z.string(),
   passed: z.number(),
   failed: z.number(),
   skipped: z.number(),
   seconds: z.number(),
+  /** How often it has passed with these sources since it last failed. */
+  inARow: z.number().optional(),
+  tests: z.record(z.string(), Verdict).optional(),
 });
-type Result = z.infer<typeof Result>;
+export type Result = z.infer<typeof Result>;
 
 /** The results by the programs that they ran on, and by the part's name. */
-const Stored = z.record(z.string(), z.record(z.string(), Result));
+export const Stored = z.record(z.string(), z.record(z.string(), Result));
 
 export interface Results {
   /** Returns the parts that have not passed with the present sources. */
   remaining(parts: readonly Part[]): Promise<Part[]>;
   /** Runs a part and stores its result. Returns false, and stores nothing, if its sources changed meanwhile. */
-  record(part: Part, work: () => Promise<Counts>): Promise<boolean>;
+  record(part: Part, work: () => Promise<Outcome>): Promise<boolean>;
   /** Returns a row for each part, and a summary. */
   table(parts: readonly Part[]): Promise<string[]>;
 }
@@ -48,7 +60,8 @@ export interface Results {
 /** The results in `file` of the checkout `dir`, on the mocks or on the real programs in `roots`. */
 export function openResults(file: string, dir: string, roots: readonly string[]): Results {
   const programs = roots.length > 0 ? `real ${roots.map(releaseOf).join(" and ")}` : "mocks";
-  const readDigest = () => readSources(dir, relative(dir, resolve(file)));
+  const own = [file, `${file}.new`].map((path) => relative(dir, resolve(path)));
+  const readDigest = () => readSources(dir, own);
   /** The two lanes of a run must not overwrite each other's result. */
   let writing = Promise.resolve();
 
@@ -62,7 +75,10 @@ export function openResults(file: string, dir: string, roots: readonly string[])
 
   async function store(name: string, result: Result): Promise<void> {
     const stored = await readStored(file);
-    const sorted = Object.entries({ ...stored[programs], [name]: result }).sort(([a], [b]) =>
+    const earlier = stored[programs]?.[name];
+    const before = earlier?.sources === result.sources ? (earlier.inARow ?? 0) : 0;
+    const counted = Result.parse({ ...result, inARow: result.failed > 0 ? 0 : before + 1 });
+    const sorted = Object.entries({ ...stored[programs], [name]: counted }).sort(([a], [b]) =>
       a < b ? -1 : 1,
     );
     const text = JSON.stringify({ ...stored, [programs]: Object.fromEntries(sorted) }, undefined, 2);
@@ -78,12 +94,13 @@ export function openResults(file: string, dir: string, roots: readonly string[])
     },
     async record(part, work) {
       const sources = (await readDigest())(part);
+      const commit = await readCommit(dir, own, part);
       const since = performance.now();
-      const counts = await work();
+      const outcome = await work();
       const seconds = Math.round((performance.now() - since) / 1_000);
       if ((await readDigest())(part) !== sources) return false;
       const date = new Date().toISOString().slice(0, 10);
-      writing = writing.then(() => store(part.name, { sources, date, ...counts, seconds }));
+      writing = writing.then(() => store(part.name, { sources, commit, date, ...outcome, seconds }));
       await writing;
       return true;
     },
@@ -92,16 +109,28 @@ export function openResults(file: string, dir: string, roots: readonly string[])
       const rows = parts.map(({ name }, index) => {
         const result = results[index];
         const details = result
-          ? [result.passed, result.failed, result.skipped, result.seconds, result.date]
+          ? [
+              result.passed,
+              result.failed,
+              result.skipped,
+              result.seconds,
+              result.date,
+              result.commit ?? "uncommitted",
+              result.inARow ?? "",
+            ]
           : [];
         return [name, stateOf(result), ...details.map(String)];
       });
       const count = (state: State) => results.filter((result) => stateOf(result) === state).length;
+      const minutes = Math.round(results.reduce((sum, result) => sum + (result?.seconds ?? 0), 0) / 60);
       return [
-        ...alignColumns([["", "result", "passed", "failed", "skipped", "seconds", "date"], ...rows]),
+        ...alignColumns([
+          ["", "result", "passed", "failed", "skipped", "seconds", "date", "commit", "in a row"],
+          ...rows,
+        ]),
         "",
         `With the present sources (${programs}): ${count("passed")} of ${parts.length} passed, ` +
-          `${count("FAILED")} failed, ${count("not run")} not run.`,
+          `${count("FAILED")} failed, ${count("not run")} not run, in ${minutes} min.`,
       ];
     },
   };
@@ -131,19 +160,10 @@ const FOLLOWS_THE_MANUAL = "test/real/guide.test.ts";
  * everything except the documentation and the other test files, which nothing imports. Correcting one test or one page
  * therefore does not cost the results of several hours.
  */
-async function readSources(dir: string, resultsFile: string): Promise<(part: Part) => string> {
-  const listed = await runOk([
-    "git",
-    "-C",
-    dir,
-    "ls-files",
-    "-z",
-    "--cached",
-    "--others",
-    "--exclude-standard",
-  ]);
+async function readSources(dir: string, own: readonly string[]): Promise<(part: Part) => string> {
+  const listed = await git(dir, "ls-files", "-z", "--cached", "--others", "--exclude-standard");
   const paths = [...new Set(listed.split("\0"))]
-    .filter((path) => path !== "" && ![resultsFile, `${resultsFile}.new`].includes(path))
+    .filter((path) => path !== "" && !own.includes(path))
     .filter((path) => existsSync(join(dir, path)))
     .sort();
   const files = await Promise.all(
@@ -155,6 +175,16 @@ async function readSources(dir: string, resultsFile: string): Promise<(part: Par
     return digest.digest("hex").slice(0, 16);
   };
 }
+
+/** The commit that has exactly the sources of this part, if there is one. `own` are the files of the results. */
+async function readCommit(dir: string, own: readonly string[], part: Part): Promise<string | undefined> {
+  const status = await git(dir, "status", "--porcelain", "-z", "--no-renames", "--untracked-files=all");
+  const changed = status.split("\0").flatMap((entry) => entry.slice("XY ".length) || []);
+  if (changed.some((path) => !own.includes(path) && dependsOn(part, path))) return undefined;
+  return (await git(dir, "rev-parse", "--short=8", "HEAD")).trim();
+}
+
+const git = (dir: string, ...words: string[]) => runOk(["git", "-C", dir, ...words]);
 
 function dependsOn({ files, inLab }: Part, path: string): boolean {
   if (!inLab) return true;

@@ -2,6 +2,7 @@ import { availableParallelism } from "node:os";
 import { delimiter, join, resolve } from "node:path";
 import { parseArgs } from "node:util";
 import { execa } from "execa";
+import type { z } from "zod";
 import { ROOTS_VARIABLE } from "../lab/images/roots.ts";
 import { missingForLab } from "../lab/machines/preflight.ts";
 import { cacheDir, projectDir } from "../lab/paths.ts";
@@ -11,7 +12,7 @@ import { ensureSetup } from "../lab/setup/setup.ts";
 import { messageOf } from "../src/errors.ts";
 import { staysInMemory } from "./in-memory.ts";
 import { isInQuickCheck } from "./quick-check.ts";
-import { type Counts, openResults, type Part } from "./results.ts";
+import { type Counts, type Outcome, openResults, type Part, Verdict } from "./results.ts";
 import {
   FIRST_PATH,
   IN_LAB,
@@ -25,7 +26,7 @@ import {
   secondsOf,
   testFiles,
 } from "./sample.ts";
-import { SHORT_VARIABLE, SLICE_VARIABLE } from "./slice.ts";
+import { SHORT_VARIABLE, SLICE_VARIABLE, STEPS_VARIABLE } from "./slice.ts";
 
 /**
  * Sets up what the tests need, runs them, and ends with a line that counts them. docs/dev/contributing.md lists the options.
@@ -34,19 +35,20 @@ import { SHORT_VARIABLE, SLICE_VARIABLE } from "./slice.ts";
  * fixed set of the others.
  * `npm run test:sample` passes `--sample`, and runs a seeded sample of the remaining lab tests that fits into `--minutes`.
  * `npm run test:long` passes `--all`, and runs every test that has not yet passed with the present sources.
+ * `npm run acceptance` is the same for the stories of test/acceptance/, with the results that the manual shows.
  * Arguments such as `mock scenarios/up` limit either command to these groups and files.
  */
 const QUICK = ["static", "unit"] as const;
 /** These keep all cores busy for a minute, which would delay the unit tests and the lab tests that measure time. */
 const BUSY = ["install"] as const;
 /** What tests the lab itself or its mock says nothing there; what the mock cannot play is tested there alone. */
-const ON_ROOTS = ["smoke", "scenarios", "real"] as const;
+const ON_ROOTS = ["acceptance", "smoke", "scenarios", "real"] as const;
 /** Its VMs are hosts of the lab, which only the mock can start. */
 const NOT_ON_ROOTS = "test/scenarios/testbed.test.ts";
 
 const DEFAULT_RESULTS = join(cacheDir, "test-results.json");
 /** These make a test run only some of its cases, which must not be remembered as a pass. */
-const NARROWING = [SLICE_VARIABLE, SHORT_VARIABLE, "TAILMOX_FROM_CHANGE", "TAILMOX_NO_LAB"];
+const NARROWING = [SLICE_VARIABLE, SHORT_VARIABLE, STEPS_VARIABLE, "TAILMOX_FROM_CHANGE", "TAILMOX_NO_LAB"];
 
 const QUICK_LIMIT = "--timeout=300000";
 const LAB_LIMIT = "--timeout=7200000";
@@ -64,7 +66,9 @@ const known = roots.length > 0 ? forLab : [...testFiles([...QUICK, ...BUSY]), ..
 const unknown = named.find((name) => !known.some((file) => file.startsWith(name)));
 if (unknown !== undefined) {
   console.error(
-    `There is no test${roots.length > 0 ? " for --rootfs" : ""} whose path begins with ${unknown}.`,
+    roots.length === 0 && testFiles(ON_ROOTS).some((file) => file.startsWith(unknown))
+      ? `${unknown} needs the real Proxmox programs: add -- --rootfs DIR (docs/dev/lab.md#real-proxmox-programs).`
+      : `There is no test${roots.length > 0 ? " for --rootfs" : ""} whose path begins with ${unknown}.`,
   );
   process.exit(2);
 }
@@ -191,7 +195,7 @@ async function testInTurn(runs: Iterable<Run>): Promise<void> {
 }
 
 /** Tests that were skipped for want of a lab have not passed, so they leave no result. */
-async function remembered(part: Part, work: () => Promise<Counts>): Promise<void> {
+async function remembered(part: Part, work: () => Promise<Outcome>): Promise<void> {
   if (!results || (part.inLab && missing.length > 0)) await work();
   else if (!(await results.record(part, work)))
     console.error(`!!  The sources changed while ${part.name} ran, so its result does not count.`);
@@ -225,7 +229,7 @@ async function testAll(
   paths: readonly string[],
   more: readonly string[],
   slice = process.env[SLICE_VARIABLE] ?? "",
-): Promise<Counts> {
+): Promise<Outcome> {
   console.log(`\n== ${name}`);
   const running = execa(process.execPath, ["test", ...more, ...paths.map((path) => `./${path}`)], {
     cwd: projectDir,
@@ -246,11 +250,13 @@ async function testAll(
     timeout: flags.all || flags.sample || named.length > 0 ? 150 * 60_000 : 40 * 60_000,
   });
   let sinceVerdict: string[] = [];
+  const tests: Record<string, z.infer<typeof Verdict>> = {};
   for await (const line of running.iterable({ from: "all" })) {
     const said = `${name} | ${line}`;
     console.log(said);
     sinceVerdict.push(said);
-    const verdict = /^\((pass|fail|skip)\)/.exec(line)?.[1];
+    const [, verdict, title] = /^\((pass|fail|skip)\) (.*?)(?: \[[\d.]+m?s\])?$/.exec(line) ?? [];
+    if (title) tests[title] = Verdict.parse(verdict);
     // bun's own list at the end names them once more, without the error.
     if (verdict === "fail" && !failures.includes(said)) {
       failures.push(...sinceVerdict.slice(-LINES_OF_A_FAILURE));
@@ -270,7 +276,8 @@ async function testAll(
   total.passed += counts.passed;
   total.failed += counts.failed;
   total.skipped += counts.skipped;
-  return counts;
+  // The manual lists what has passed on the real programs.
+  return roots.length > 0 ? { ...counts, tests } : counts;
 }
 
 function readArgs() {

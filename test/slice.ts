@@ -6,6 +6,9 @@ export const SLICE_VARIABLE = "TAILMOX_SLICE";
 /** Plain `npm test` sets it to 1. CI, `npm run check` and a run of named files play the whole series. */
 export const SHORT_VARIABLE = "TAILMOX_SHORT";
 
+/** "3-5" plays only these steps of a story, and keeps its lab, in which the next such run continues. */
+export const STEPS_VARIABLE = "TAILMOX_STEPS";
+
 export const isShortRun = () => process.env[SHORT_VARIABLE] === "1";
 
 /** Returns all cases of a series in memory, or in a short run at most `count` of them, evenly spread. */

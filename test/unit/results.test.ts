@@ -33,6 +33,18 @@ beforeEach(async () => {
   await write(".gitignore", "/.cache/\n");
   await runOk(["git", "-C", dir, "init", "-q"]);
   await runOk(["git", "-C", dir, "add", "."]);
+  await runOk([
+    "git",
+    "-C",
+    dir,
+    "-c",
+    "user.name=test",
+    "-c",
+    "user.email=test@example.com",
+    "commit",
+    "-qm",
+    "all",
+  ]);
 });
 afterEach(() => rm(dir, { recursive: true, force: true }));
 
@@ -42,13 +54,44 @@ test("a later run continues with what failed or has not run", async () => {
   expect(await remaining()).toEqual(["unit", "leave", "manual"]);
   const table = (await open().table(PARTS)).join("\n");
   expect(table).toMatch(/^unit +not run\nup +passed +3 +0 +0 .*\nleave +FAILED +2 +1 +0 /m);
-  expect(table).toEndWith("1 of 4 passed, 1 failed, 2 not run.");
+  expect(table).toEndWith("1 of 4 passed, 1 failed, 2 not run, in 0 min.");
 });
 
 test("a failure replaces an earlier pass", async () => {
   await passAll();
   await open().record(UP, fails);
   expect(await remaining()).toEqual(["up"]);
+});
+
+test("a result names its commit only if that has the sources which ran", async () => {
+  const head = (await runOk(["git", "-C", dir, "rev-parse", "--short=8", "HEAD"])).trim();
+  const row = async () => {
+    await open().record(UP, passes);
+    return (await open().table([UP]))[1];
+  };
+  await write("README.md");
+  expect(await row()).toContain(head);
+  expect(await row()).toContain(head);
+  await write("src/new/untracked.ts");
+  expect(await row()).toContain("uncommitted");
+  await rm(join(dir, "src/new"), { recursive: true });
+  await write("src/main.ts");
+  expect(await row()).toContain("uncommitted");
+});
+
+test("passes in a row are counted until a failure, or a change of the sources", async () => {
+  const after = async (work: typeof passes) => {
+    await open().record(UP, work);
+    return (await open().table([UP]))[1]?.trim().split(" ").at(-1);
+  };
+  expect([await after(passes), await after(passes), await after(fails), await after(passes)]).toEqual([
+    "1",
+    "2",
+    "0",
+    "1",
+  ]);
+  await write("src/main.ts");
+  expect(await after(passes)).toBe("1");
 });
 
 test.each([
