@@ -29,6 +29,11 @@ import { CONTAINER_TEMPLATE, VM_IMAGE } from "./writing-guests.ts";
 
 /** Their names in the lab. Both have the hostname pve. */
 export const HOSTS = ["first", "second"] as const;
+export type HostName = (typeof HOSTS)[number];
+
+/** What the installer has made of a host's disk. */
+export type Installed = "lvm" | "zfs";
+const DISKS = { lvm: { lvm: true }, zfs: { zfs: true, realZvols: true } } as const;
 
 export interface DefaultHosts {
   readonly lab: Fixture;
@@ -37,6 +42,8 @@ export interface DefaultHosts {
   /** The host "hooks" appends what this URL receives to /root/told. */
   readonly webhook: string;
 }
+
+const RELEASE_KEY = "release-key";
 
 const ADD_ZFS = "pvesm add zfspool local-zfs --pool rpool/data --sparse 1 --content images,rootdir";
 
@@ -57,16 +64,15 @@ until dd if=$data bs=1M skip=24 count=1 iflag=direct | grep -qa 1; do sleep 3; d
 
 /**
  * `guests` has a script for each host. By default, guest 100 is a container on the first host, and a VM on the second.
- * With `secondHas` "zfs", the second host was installed on ZFS, and has no thin pool. The lab keeps running until it is closed.
+ * The lab keeps running until it is closed.
  */
 export async function prepareDefaultHosts(
   name: string,
   roots: readonly string[] = [],
-  guests: Readonly<Record<(typeof HOSTS)[number], string>> = { first: CONTAINER, second: VM },
-  secondHas: "lvm" | "zfs" = "lvm",
+  guests: Readonly<Record<HostName, string>> = { first: CONTAINER, second: VM },
+  installed: Readonly<Record<HostName, Installed>> = { first: "lvm", second: "lvm" },
 ): Promise<DefaultHosts> {
-  const common = { hostname: "pve", release: "pve9", tailscale: true, lvm: true };
-  const disks = secondHas === "zfs" ? { lvm: false, zfs: true, realZvols: true } : {};
+  const common = { hostname: "pve", release: "pve9", tailscale: true };
   const written = {
     name,
     summary: "two default installations",
@@ -77,8 +83,8 @@ export async function prepareDefaultHosts(
       { name: "rented" },
     ],
     hosts: [
-      { ...common, name: "first", site: "home" },
-      { ...common, ...disks, name: "second", site: "parents" },
+      { ...common, ...DISKS[installed.first], name: "first", site: "home" },
+      { ...common, ...DISKS[installed.second], name: "second", site: "parents" },
       { name: "hooks", site: "rented", release: "pve9", plain: true, tailscale: true },
     ],
   };
@@ -96,7 +102,7 @@ export async function prepareDefaultHosts(
       );
       await lab.sh(host, `rm /root/user.key ${PROGRAM}`);
     }
-    const prepare = async (host: (typeof HOSTS)[number]) => {
+    const prepare = async (host: HostName) => {
       await until(lab, host, "pvesh get /version");
       if (lab.host(host).zfs) await until(lab, host, ADD_ZFS);
       await until(lab, host, "pvesm status | grep 'local-.* active'");
@@ -104,19 +110,26 @@ export async function prepareDefaultHosts(
     };
     await Promise.all(HOSTS.map(prepare));
     await lab.sh("hooks", WEBHOOK_SERVER);
-    return {
-      lab,
-      install: await giveRelease(lab),
-      webhook: `http://${lab.host("hooks").wan?.address}:9000/topic`,
-    };
+    await giveRelease(lab);
+    return await defaultHostsOf(lab);
   } catch (error) {
     await lab.close();
     throw error;
   }
 }
 
-async function giveRelease({ plan, host, sh }: Fixture): Promise<string> {
-  const [into, key] = [join(plan.dir, "release"), join(plan.dir, "release-key")];
+/** The hosts of a lab that `prepareDefaultHosts` has started. */
+export async function defaultHostsOf(lab: Fixture): Promise<DefaultHosts> {
+  const key = await readFile(join(lab.plan.dir, `${RELEASE_KEY}.pub`), "utf8");
+  return {
+    lab,
+    install: `TAILMOX_KEY='${key.trim()}' sh /root/install.sh /root/release`,
+    webhook: `http://${lab.host("hooks").wan?.address}:9000/topic`,
+  };
+}
+
+async function giveRelease({ plan, host, sh }: Fixture): Promise<void> {
+  const [into, key] = [join(plan.dir, "release"), join(plan.dir, RELEASE_KEY)];
   await runOk(["ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-C", "", "-f", key]);
   const executable = await ensureExecutable();
   const deb = await makePackage({ arch: ARCH, version: VERSION, into, executable, date: new Date() });
@@ -127,7 +140,6 @@ async function giveRelease({ plan, host, sh }: Fixture): Promise<string> {
     for (const file of await readdir(into))
       await putFile(plan, host(name), join(into, file), `/root/release/${file}`);
   }
-  return `TAILMOX_KEY='${(await readFile(`${key}.pub`, "utf8")).trim()}' sh /root/install.sh /root/release`;
 }
 
 /** Does what setup asks the owner to do in the admin console. */

@@ -1,5 +1,3 @@
-/** The steps of nightly-backups.test.ts. */
-
 import { expect } from "bun:test";
 import { loginServer } from "../../lab/tailnet/login-server.ts";
 import { parseState } from "../../src/host/state-file.ts";
@@ -11,23 +9,18 @@ import {
   COPIES_UNIT,
   INCOMING_PATH,
 } from "../../src/model/records/backup-copies.ts";
+import { expectNoTransit, listed, runCopies, runJobs, START_COPIES } from "../real/backup-nights.ts";
 import {
-  bringBack,
-  cutPower,
-  expectNoTransit,
-  HELPERS,
+  type DefaultHosts,
+  defaultHostsOf,
+  HOSTS,
   type HostName,
-  listed,
-  runCopies,
-  runJobs,
-  START_COPIES,
-  type Steps,
-  sh,
-  show,
-} from "./backup-nights.ts";
-import { type DefaultHosts, HOSTS, prepareDefaultHosts } from "./default-hosts.ts";
-import { setUpWithEnter } from "./setup-with-enter.ts";
-import { CONTAINER, CONTAINER_TEMPLATE, COUNT_MIB, VM, VM_IMAGE } from "./writing-guests.ts";
+  prepareDefaultHosts,
+} from "../real/default-hosts.ts";
+import { bringBack, cutPower, HELPERS, sh, show } from "../real/on-default-hosts.ts";
+import { setUpWithEnter } from "../real/setup-with-enter.ts";
+import { tell } from "../real/story.ts";
+import { CONTAINER, CONTAINER_TEMPLATE, COUNT_MIB, VM, VM_IMAGE } from "../real/writing-guests.ts";
 
 const MIB = 2 ** 20;
 
@@ -48,8 +41,8 @@ pct create ${CONTAINER} /tmp/template.tar.gz --hostname files --ostype unmanaged
   --onboot 1 --unprivileged 1 --rootfs data:0 --mp0 data:0,mp=/data,backup=1
 start ${CONTAINER}`;
 
-export function prepareHosts(): Promise<DefaultHosts> {
-  return prepareDefaultHosts("nightly-backups", [], { first: HOME, second: "true" }, "zfs");
+function prepare(name: string): Promise<DefaultHosts> {
+  return prepareDefaultHosts(name, [], { first: HOME, second: "true" }, { first: "lvm", second: "zfs" });
 }
 
 const DIGESTS = `dd if=$(disk ${VM} virtio1) bs=1M count=16 iflag=direct status=none | md5sum
@@ -180,12 +173,17 @@ async function switchOff(hosts: DefaultHosts): Promise<void> {
   expect(await listed(hosts, "second")).toHaveLength(2);
 }
 
-export const STEPS: Steps = [
-  ["setup adds a backup job, and a thin volume for the archives", setUp],
-  ["after the first night, Proxmox lists both archives at the other site", firstNight],
-  ["the second night's copy is killed, resumes, and sends only the difference", secondNight],
-  ["after a power cut, both guests start on ZFS with the data of the second night", failOver],
-  ["the failback brings them to their former storages, with what they wrote", failBack],
-  ["without its volume the storage is inactive, and setup mounts it again", remount],
-  ["switching the setting off removes the job, and keeps the archives", switchOff],
-];
+tell("nightly backups of a VM on LVM-thin and a container in a directory, to a host with only ZFS", {
+  lab: "nightly-backups",
+  prepare,
+  reopen: defaultHostsOf,
+  steps: [
+    ["`setup` adds a backup job, and a thin volume for the archives", setUp],
+    ["after the first night, Proxmox lists both archives at the other site", firstNight],
+    ["the second night's copy is killed, resumes, and sends only the difference", secondNight],
+    ["after a power cut, both guests start on ZFS with the data of the second night", failOver],
+    ["the failback brings them to their former storages, with what they wrote", failBack],
+    ["without its volume the storage is inactive, and `setup` mounts it again", remount],
+    ["switching the setting off removes the job, and keeps the archives", switchOff],
+  ],
+});

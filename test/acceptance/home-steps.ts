@@ -1,0 +1,261 @@
+/** What the owner of the lived-in home does. thin.test.ts and zfs.test.ts put these steps in order. */
+
+import { expect } from "bun:test";
+import { z } from "zod";
+import { bootHost } from "../../lab/machines/boot.ts";
+import { shutdownHost } from "../../lab/machines/power.ts";
+import { waitFor } from "../../src/host/run.ts";
+import { type DefaultHosts, HOSTS, type HostName } from "../real/default-hosts.ts";
+import { bringBack, cutPower, otherThan, sh, show } from "../real/on-default-hosts.ts";
+import { setUpWithEnter } from "../real/setup-with-enter.ts";
+import { recall, remember } from "../real/story.ts";
+import { CONTAINER_TEMPLATE } from "../real/writing-guests.ts";
+import { allFindingsOn } from "../scenarios/findings.ts";
+import { until, untilWritable } from "../scenarios/lan-site.ts";
+import {
+  AT_HOME,
+  CONTAINER,
+  expectCounting,
+  expectData,
+  FILES,
+  isOnZfs,
+  MEDIA,
+  MUSIC,
+  WEB,
+  WIKI,
+  write,
+} from "./home.ts";
+
+/** The VM's kernel alone has more than this, and cannot be compressed. A live migration also sends the VM's memory. */
+const WHOLE_DISK_BYTES = 10e6;
+
+const RUN_TIMER = "systemctl start tailmox-config.service";
+const SETTINGS =
+  "cd /etc/pve/local; grep -E '^(rootfs|mp|virtio|efi|unused|net|onboot|lxc)' lxc/* qemu-server/*";
+
+const storageOf = (hosts: DefaultHosts) => (isOnZfs(hosts) ? "local-zfs" : "local-lvm");
+
+const pointsJson = z.object({
+  result: z.object({ points: z.array(z.object({ name: z.string(), kind: z.string() })) }),
+});
+
+/** The names of a guest's points of one kind, newest first. */
+async function pointsOf(hosts: DefaultHosts, guest: number, wanted: string): Promise<string[]> {
+  const text = await sh(hosts, "first", `tailmox restore ${guest} --list --json`);
+  return pointsJson
+    .parse(JSON.parse(text))
+    .result.points.flatMap(({ name, kind }) => (kind === wanted ? name : []));
+}
+
+/** Runs the jobs of these guests at home now. */
+function sync(hosts: DefaultHosts, guests = AT_HOME): Promise<string> {
+  const command = isOnZfs(hosts) ? "pvesr run --id $id-0" : "tailmox copy --now $id-thin0";
+  return show(hosts, "first", `for id in ${guests.join(" ")}; do settle ${command}; done`);
+}
+
+async function expectProtected(hosts: DefaultHosts, count: number): Promise<void> {
+  const said = `All ${count} guests are protected`;
+  const isSaid = async () => (await show(hosts, "first", "tailmox status || true")).includes(said);
+  expect(await waitFor(120_000, 10_000, isSaid)).toBe(true);
+}
+
+export async function setUp(hosts: DefaultHosts): Promise<void> {
+  for (const guest of AT_HOME) await expectCounting(hosts, "first", guest);
+  await write(hosts, "first", "before");
+  await write(hosts, "second", "music", [100]);
+  const pid = () => sh(hosts, "first", `cat /run/qemu-server/${WEB}.pid`);
+  const before = await pid();
+
+  const { second, asked } = await setUpWithEnter(hosts);
+
+  expect(second).toContain('The setup of "tailmox" (pve, pve2) is complete');
+  expect(second).toMatch(/test-failover +done +4 guests started/);
+  expect(asked.length).toBeLessThanOrEqual(13);
+  expect(await hosts.lab.sh("hooks", "cat /root/told")).toContain("Test of the tailmox monitor on pve2");
+  expect(await pid()).toBe(before);
+  await expectData(hosts, "first", "before");
+  await expectData(hosts, "second", "music", [MUSIC], 100);
+}
+
+export async function leaveOutBindMount(hosts: DefaultHosts): Promise<void> {
+  const status = await show(hosts, "first", "tailmox status || true");
+  expect(status).toContain("3 of 4 guests are protected");
+  expect(status).toContain("/srv/media");
+
+  await show(
+    hosts,
+    "first",
+    /tailmox replicate --leave-out [\d ]+/.exec(status)?.[0].concat(" --yes") ?? "false",
+  );
+
+  await expectProtected(hosts, 4);
+}
+
+export async function changeGuests(hosts: DefaultHosts): Promise<void> {
+  // A later step goes back to this point.
+  await show(
+    hosts,
+    "first",
+    `until tailmox restore ${WEB} --list | grep -w scheduled; do ${RUN_TIMER}; sleep 5; done`,
+  );
+  await write(hosts, "first", "snapshot", [FILES]);
+  await show(hosts, "first", `settle pct snapshot ${FILES} own`);
+  await write(hosts, "first", "discarded", [FILES]);
+  await sync(hosts, [FILES]);
+  // A host of the lab can neither mount a ZFS snapshot, nor grow the zvol of a running VM.
+  const [mode, resize] = isOnZfs(hosts)
+    ? ["suspend", `pct resize ${FILES} mp0`]
+    : ["snapshot", `qm resize ${WEB} virtio1`];
+
+  await show(
+    hosts,
+    "first",
+    `settle pct rollback ${FILES} own --start
+    settle ${resize} 40M
+    settle qm set ${WEB} --virtio2 ${storageOf(hosts)}:0.015625
+    settle vzdump ${FILES} --storage local --compress zstd --mode ${mode}`,
+  );
+
+  await expectData(hosts, "first", "snapshot", [FILES]);
+  expect(await sh(hosts, "first", SETTINGS)).toContain("size=40M");
+  await sync(hosts, [WEB, FILES]);
+  await expectProtected(hosts, 4);
+}
+
+export async function syncUnderStaleLock(hosts: DefaultHosts): Promise<void> {
+  await sh(hosts, "first", `settle pct set ${FILES} --lock backup`);
+
+  await sync(hosts, [FILES]);
+
+  const { fix } = (await allFindingsOn(hosts.lab, "first")).find(({ id }) => id === "lock-left") ?? {};
+  await show(hosts, "first", /pct unlock \d+/.exec(fix ?? "")?.[0] ?? "false");
+  expect(await sh(hosts, "first", `pct config ${FILES}`)).not.toContain("lock:");
+}
+
+export async function recoverNewGuest(hosts: DefaultHosts): Promise<void> {
+  await sh(
+    hosts,
+    "first",
+    `${CONTAINER_TEMPLATE}
+    pct create ${WIKI} ${CONTAINER} --hostname wiki --unprivileged 1 --rootfs ${storageOf(hosts)}:0.03125; start ${WIKI}`,
+  );
+  await write(hosts, "first", "new", [WIKI]);
+  await show(
+    hosts,
+    "first",
+    `until tailmox restore ${WIKI} --list | grep ^replica; do ${RUN_TIMER}; sleep 5; done`,
+  );
+  await sync(hosts, [WIKI]);
+  await sh(hosts, "first", `settle pct stop ${WIKI}; settle pct destroy ${WIKI} --purge`);
+  await until(hosts.lab, "first", `tailmox restore ${WIKI} --list | grep -q ^deleted-`);
+
+  await show(hosts, "second", `tailmox restore ${WIKI} --yes; start ${WIKI}`);
+
+  await expectData(hosts, "second", "new", [WIKI]);
+  await sh(hosts, "second", `settle pct set ${WIKI} --tags tailmox-no-replica; settle pct stop ${WIKI}`);
+}
+
+export async function rebootAlone(hosts: DefaultHosts): Promise<void> {
+  const { lab } = hosts;
+  await write(hosts, "first", "alone");
+  await lab.sh("hooks", ": >/root/told");
+  await shutdownHost(lab.plan, lab.host("second"), 600_000);
+  await until(lab, "hooks", "grep pve2 /root/told | grep -qE 'offline|unreachable'");
+
+  await shutdownHost(lab.plan, lab.host("first"), 600_000);
+  await bootHost(lab.plan, lab.host("first"));
+
+  await until(lab, "first", `qm status ${WEB} | grep -q running && pct status ${FILES} | grep -q running`);
+  await sh(hosts, "first", `settle pct set ${FILES} --description changed; start ${MEDIA}`);
+  await expectData(hosts, "first", "alone");
+  await bootHost(lab.plan, lab.host("second"));
+  await untilWritable(lab, HOSTS, 3);
+  await until(lab, "second", `pct status ${MUSIC} | grep -q running`);
+}
+
+export async function failOver(hosts: DefaultHosts): Promise<void> {
+  await remember(hosts.lab, "settings", await sh(hosts, "first", SETTINGS));
+  await write(hosts, "first", "synced");
+  await sync(hosts);
+  await write(hosts, "first", "lost");
+  await cutPower(hosts, "first");
+
+  // The tailnet lists the node as online for some minutes more.
+  await show(hosts, "second", "tailmox failover pve --yes --accept-risk node-is-off alive second-start");
+
+  await expectData(hosts, "second", "synced");
+  expect(await sh(hosts, "second", `pct config ${MEDIA}`)).not.toMatch(/\/srv\/media|only-at-home/);
+  expect(await sh(hosts, "second", `cat /proc/$(lxc-info -Hp ${MEDIA})/uid_map`)).toMatch(/ 1000 +1000 +1\n/);
+  await write(hosts, "second", "away");
+}
+
+export async function failBack(hosts: DefaultHosts): Promise<void> {
+  await bringBack(hosts, "first");
+  expect(await sh(hosts, "first", "lxc-ls --running; ls /run/qemu-server | grep pid || true")).toBe("");
+
+  await show(hosts, "second", `tailmox failback ${MEDIA} --undo --yes`);
+  await show(hosts, "second", "tailmox failback --yes");
+
+  await expectData(hosts, "first", "away", [WEB, FILES]);
+  await expectData(hosts, "first", "lost", [MEDIA]);
+  expect(await sh(hosts, "first", SETTINGS)).toBe(await recall(hosts.lab, "settings"));
+  expect(await sh(hosts, "first", `inside ${MEDIA} 'cat /media/film'`)).toBe("film\n");
+  const received = await sh(hosts, "first", "awk '/tailscale0/ { print $2 }' /proc/net/dev");
+  if (!isOnZfs(hosts)) expect(Number(received)).toBeLessThan(WHOLE_DISK_BYTES);
+}
+
+export async function readUnreplicated(hosts: DefaultHosts): Promise<void> {
+  const said = await show(hosts, "second", `tailmox failover --unreplicated ${FILES} --yes`);
+
+  expect(said).toMatch(/^ +photo$/m);
+  const directory = /\/mnt\/tailmox\/\S+-disk-0/.exec(said)?.[0];
+  expect(await sh(hosts, "first", `cd ${directory}; md5sum photo`)).toBe(
+    await recall(hosts.lab, `lost-${FILES}`),
+  );
+  await show(hosts, "second", `tailmox failover --unreplicated ${FILES} --delete --yes`);
+  expect(await sh(hosts, "first", `pct listsnapshot ${FILES}`)).toContain("own");
+}
+
+export async function restore(hosts: DefaultHosts): Promise<void> {
+  const point = (await pointsOf(hosts, WEB, "scheduled")).at(-1);
+
+  await show(hosts, "second", `tailmox restore ${WEB} ${point} --yes`);
+  await expectData(hosts, "first", "before", [WEB]);
+  await show(hosts, "first", `tailmox restore ${FILES} own --yes`);
+  await expectData(hosts, "first", "snapshot", [FILES]);
+}
+
+export async function migrate(hosts: DefaultHosts): Promise<void> {
+  await write(hosts, "first", "last");
+  await show(hosts, "first", `tailmox migrate ${FILES} pve2 --yes`);
+  await expectData(hosts, "second", "last", [FILES]);
+  expect(await sh(hosts, "second", `pct config ${FILES} --current`)).toMatch(/bridge=tmx\d/);
+}
+
+/** Follows docs/guide/uninstall.md, beginning on this host. */
+export async function leave(hosts: DefaultHosts, earlier: HostName): Promise<void> {
+  const refusal = await show(hosts, earlier, "! tailmox leave --yes");
+  const deletions = refusal.match(/tailmox .* --delete.*/g) ?? [];
+  expect(deletions).not.toBeEmpty();
+  for (const command of deletions) await show(hosts, earlier, `${command} --yes`);
+  const running = () =>
+    Promise.all(HOSTS.map((host) => sh(hosts, host, "pgrep -f '^/usr/bin/(kvm|lxc-start)'")));
+  const before = await running();
+
+  for (const host of [earlier, otherThan(earlier)])
+    await show(hosts, host, "tailmox leave --yes; tailmox undo --yes; apt-get purge --yes --quiet tailmox");
+
+  expect(await running()).toEqual(before);
+  for (const host of HOSTS) {
+    expect(await sh(hosts, host, "ls /etc/pve /etc/systemd/system /usr/bin")).not.toMatch(
+      /corosync\.conf|tailmox/,
+    );
+    expect(await sh(hosts, host, isOnZfs(hosts) ? "zfs list -Ho name" : "lvs -o name")).not.toMatch(
+      host === "first" ? /kept-|tmx_|-103-/ : /kept-|tmx_|-10[02]-/,
+    );
+  }
+  await sh(hosts, "second", `pct stop ${FILES}; start ${FILES}`);
+  await expectData(hosts, "first", "last", [WEB, MEDIA]);
+  await expectData(hosts, "second", "last", [FILES]);
+  await expectData(hosts, "second", "music", [MUSIC], 100);
+}
