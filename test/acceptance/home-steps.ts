@@ -2,8 +2,10 @@
 
 import { expect } from "bun:test";
 import { z } from "zod";
+import { changeSubnet } from "../../lab/lan/start.ts";
 import { bootHost } from "../../lab/machines/boot.ts";
 import { shutdownHost } from "../../lab/machines/power.ts";
+import { runOk } from "../../scripts/run-ok.ts";
 import { waitFor } from "../../src/host/run.ts";
 import { type DefaultHosts, HOSTS, type HostName } from "../real/default-hosts.ts";
 import { bringBack, cutPower, otherThan, sh, show } from "../real/on-default-hosts.ts";
@@ -11,6 +13,7 @@ import { setUpWithEnter } from "../real/setup-with-enter.ts";
 import { recall, remember } from "../real/story.ts";
 import { CONTAINER_TEMPLATE } from "../real/writing-guests.ts";
 import { allFindingsOn } from "../scenarios/findings.ts";
+import { readdress, siteOf } from "../scenarios/guest-lans.ts";
 import { until, untilWritable } from "../scenarios/lan-site.ts";
 import {
   AT_HOME,
@@ -29,6 +32,7 @@ import {
 /** The VM's kernel alone has more than this, and cannot be compressed. A live migration also sends the VM's memory. */
 const WHOLE_DISK_BYTES = 10e6;
 
+const OTHER_ROUTER = "02:00:00:00:01:78";
 const RUN_TIMER = "systemctl start tailmox-config.service";
 const SETTINGS =
   "cd /etc/pve/local; grep -E '^(rootfs|mp|virtio|efi|unused|net|onboot|lxc)' lxc/* qemu-server/*";
@@ -70,7 +74,7 @@ export async function setUp(hosts: DefaultHosts): Promise<void> {
 
   expect(second).toContain('The setup of "tailmox" (pve, pve2) is complete');
   expect(second).toMatch(/test-failover +done +4 guests started/);
-  expect(asked.length).toBeLessThanOrEqual(13);
+  expect(asked.length).toBeLessThanOrEqual(14);
   expect(await hosts.lab.sh("hooks", "cat /root/told")).toContain("Test of the tailmox monitor on pve2");
   expect(await pid()).toBe(before);
   await expectData(hosts, "first", "before");
@@ -168,8 +172,32 @@ export async function rebootAlone(hosts: DefaultHosts): Promise<void> {
   await until(lab, "first", `qm status ${WEB} | grep -q running && pct status ${FILES} | grep -q running`);
   await sh(hosts, "first", `settle pct set ${FILES} --description changed; start ${MEDIA}`);
   await expectData(hosts, "first", "alone");
+}
+
+/** The lab's internet has only private addresses, so tailmox tells the move by the router and the subnet. */
+export async function returnElsewhere(hosts: DefaultHosts): Promise<void> {
+  const { lab } = hosts;
+  const site = siteOf(lab, "second");
+  await runOk([
+    "ip",
+    "-n",
+    site.namespace,
+    "link",
+    "set",
+    site.networks?.[0]?.switch ?? "",
+    "address",
+    OTHER_ROUTER,
+  ]);
+  await changeSubnet(lab.plan, site, "192.168.178");
   await bootHost(lab.plan, lab.host("second"));
+  await readdress(lab, "second", "192.168.178", 20);
   await untilWritable(lab, HOSTS, 3);
+
+  expect(await show(hosts, "first", `! tailmox copy --now ${FILES}-thin0`)).toContain("another location");
+  await until(lab, "hooks", "grep -q 'another location' /root/told");
+
+  await show(hosts, "first", "tailmox back pve2 --yes");
+  await sync(hosts, [FILES]);
   await until(lab, "second", `pct status ${MUSIC} | grep -q running`);
 }
 

@@ -12,7 +12,7 @@ import { sh } from "../real/on-default-hosts.ts";
 import { recall, remember } from "../real/story.ts";
 import { CONTAINER_TEMPLATE, COUNT_MIB, UEFI_IMAGE, VM_IMAGE } from "../real/writing-guests.ts";
 
-/** MEDIA has a bind mount, mapped users and a hook that only home has, and runs without "Start at boot". */
+/** MEDIA has a bind mount, mapped users and a hook that works only at home, and runs without "Start at boot". */
 export const [WEB, FILES, MEDIA] = [100, 101, 102];
 export const AT_HOME = [WEB, FILES, MEDIA];
 /** The second host's guest 100, after the join. */
@@ -59,6 +59,7 @@ function second(installed: Installed): string {
   return `${CONTAINER_TEMPLATE}
 pct create 100 ${CONTAINER} --hostname music --onboot 1 --unprivileged 1 --rootfs local-${installed}:0.03125
 pct start 100
+ln -s /bin/false /usr/local/bin/only-at-home
 ${installed === "zfs" ? programsOf([FILES, MEDIA, WIKI]) : ""}`;
 }
 
@@ -77,7 +78,10 @@ export async function prepareHome(name: string, installed: Installed): Promise<D
   return hosts;
 }
 
-/** The VM has its random data in the gap before its numbers. */
+/**
+ * The VM has its random data in the gap before its numbers. A TPM that has lost its state gets new certificates, whose time
+ * follows their issuer's name.
+ */
 const DATA = `
 put() {
   if [ -e /etc/pve/lxc/$1.conf ]; then files $1 'head -c 100000 /dev/urandom >photo; sync photo'
@@ -86,7 +90,9 @@ put() {
 }
 get() {
   if [ -e /etc/pve/lxc/$1.conf ]; then files $1 'md5sum photo'
-  else dd if=$(disk $1 virtio1) bs=1M count=8 iflag=direct status=none | md5sum
+  else
+    dd if=$(disk $1 virtio1) bs=1M count=8 iflag=direct status=none | md5sum
+    [ -z "$(volume $1 tpmstate0)" ] || LC_ALL=C grep -aoE 'swtpm-localca.{17}' $(disk $1 tpmstate0) | md5sum
   fi
 }`;
 
@@ -131,8 +137,8 @@ export async function expectCounting(hosts: DefaultHosts, host: HostName, guest:
       numbers $source | uniq; echo
     done`,
   );
-  // A container on ZFS counts in the plain directory.
-  if (isOnZfs(hosts) && guest !== WEB) return;
+  // Only these have two disks, and a container on ZFS counts in the plain directory.
+  if (guest !== WEB && (guest !== FILES || isOnZfs(hosts))) return;
   for (const disk of text.trim().split("\n\n")) {
     const lines = disk.split("\n");
     expect(lines).toEqual(lines.map((_, index) => `${index + 1}`));

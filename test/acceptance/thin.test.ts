@@ -36,6 +36,7 @@ tell("a home with a UEFI VM and three containers on LVM-thin", {
       owner.recoverNewGuest,
     ],
     ["the owner hears that the other site is off, and home reboots alone with its guests", owner.rebootAlone],
+    ["a node that returns at another location gets no data until `back`", owner.returnElsewhere],
     ["a container migrates to the other site", owner.migrate],
     [
       "both hosts leave, and their guests keep running with their data",
