@@ -9,6 +9,7 @@ import { destroySnapshot, newerThan, snapshotOn, volumeOn } from "../programs/zf
 import type { Simulator } from "../simulator.ts";
 import {
   allocate,
+  findVolume,
   freeVolume,
   keyOf,
   localStorageOf,
@@ -182,13 +183,20 @@ function rollBackOnThin(node: SimNode, paths: readonly string[], name: string): 
 
 /** `qm stop` and `qm destroy --purge` (docs/dev/facts/zfs.md#deleting-a-guest). */
 async function destroy({ node, id, path, config }: Guest, { invariants }: Setup): Promise<void> {
-  invariants.writes.giveUp(node.running.get(id)?.flatMap(({ data }) => data) ?? []);
+  // A restore from a backup leaves the former disks as unused ones, which go with the guest too.
+  const unused = config.match(new RegExp(`(?<=^unused\\d+: )${localStorageOf(node)}:[\\w-]+`, "gm")) ?? [];
+  const disks = [
+    ...(node.running.get(id) ?? []),
+    ...unused.flatMap((volid) => findVolume(node, volid) ?? []),
+  ];
+  invariants.writes.giveUp(disks.flatMap(({ data }) => data));
   invariants.givenUp.add(id);
   node.running.delete(id);
   node.write(path, undefined);
   const entries = new RegExp(`^\\w+: ${id}\\b.*\n(?:\t.*\n)*\n?`, "gm");
   for (const file of [JOBS, HA_RESOURCES]) node.write(file, node.read(file)?.replace(entries, ""));
-  for (const volid of volidsIn(node, config)) await Promise.try(freeVolume, node, volid).catch(ignoreExit);
+  for (const volid of [...volidsIn(node, config), ...unused])
+    await Promise.try(freeVolume, node, volid).catch(ignoreExit);
   if (!node.hasZfsPool)
     recordTask(node, path.includes("/lxc/") ? "vzdestroy" : "qmdestroy", id, node.world.seconds);
 }
