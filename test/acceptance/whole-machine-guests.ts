@@ -14,20 +14,15 @@ const PARTITION = `printf 'label: gpt\\n,\\n' | sfdisk -q --no-reread --no-tell-
  * LVM freezes a file system that is mounted directly on a volume. Behind a loop device, as inside a VM, the snapshot has a
  * journal that every mount replays.
  */
-const LOOPS = "one=$(losetup -f --show $0) other=$(losetup -f --show $1)";
-
 export const GUESTS = {
   ext4: { id: "100", diskCount: 1, format: `${PARTITION}; mkfs.ext4 -q $part; mount $part $files` },
   xfs: { id: "101", diskCount: 1, format: "mkfs.xfs -q $0; mount -o loop $0 $files" },
   btrfs: { id: "102", diskCount: 1, format: "mkfs.btrfs -q $0; mount -o loop $0 $files" },
-  btrfsMirror: {
-    ...{ id: "103", diskCount: 2 },
-    format: `${LOOPS}; mkfs.btrfs -q -d raid1 -m raid1 $one $other; mount -o device=$other $one $files`,
-  },
+  // The kernel would mount a clone of these two together with the live second disk.
+  btrfsMirror: { id: "103", diskCount: 2, format: "mkfs.btrfs -q -d raid1 -m raid1 $0 $1" },
   journal: {
     ...{ id: "104", diskCount: 2 },
-    format: `${LOOPS}; mke2fs -q -b 4096 -O journal_dev $other 16M
-      mkfs.ext4 -q -b 4096 -J device=$other $one; mount $one $files`,
+    format: "mke2fs -q -b 4096 -O journal_dev $1 16M; mkfs.ext4 -q -b 4096 -J device=$1 $0",
   },
   raid: {
     ...{ id: "105", diskCount: 2 },

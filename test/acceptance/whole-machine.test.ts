@@ -95,7 +95,7 @@ describeLab("a whole machine", () => {
     ["LUKS", GUESTS.luks, { cause: "type", type: "crypto_LUKS" }],
     ["a ZFS pool", GUESTS.zfs, { cause: "type", type: "zfs_member" }],
   ] as const)(
-    "mounting a snapshot of %s is refused with its cause, and writes nothing to the live disks",
+    "mounting a snapshot of %s is refused with its cause, and neither writes to a live disk nor holds one",
     async (_, guest, why) => {
       await node.addGuest(guest);
       expect(await mountOldVersion(guest, "vgs --noheadings -o vg_name | xargs")).toEqual({
