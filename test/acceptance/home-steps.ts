@@ -193,11 +193,16 @@ export async function returnElsewhere(hosts: DefaultHosts): Promise<void> {
   await readdress(lab, "second", "192.168.178", 20);
   await untilWritable(lab, HOSTS, 3);
 
-  expect(await show(hosts, "first", `! tailmox copy --now ${FILES}-thin0`)).toContain("another location");
+  const volumes = () => sh(hosts, "second", "lvs -o name");
+  const before = await volumes();
+  expect(await sync(hosts, [FILES])).toContain("another location");
+  expect(await volumes()).toBe(before);
+  await sh(hosts, "first", RUN_TIMER);
   await until(lab, "hooks", "grep -q 'another location' /root/told");
 
   await show(hosts, "first", "tailmox back pve2 --yes");
   await sync(hosts, [FILES]);
+  expect(await volumes()).not.toBe(before);
   await until(lab, "second", `pct status ${MUSIC} | grep -q running`);
 }
 

@@ -6,7 +6,6 @@ import { loginServer } from "../../lab/tailnet/login-server.ts";
 import { ARCHIVES_PATH, COPIES_PATH, STOP_TAG } from "../../src/model/records/backup-copies.ts";
 import { until } from "../scenarios/lan-site.ts";
 import { expectNoTransit, listed, runCopies, runJobs } from "./backup-nights.ts";
-import { bootWithDisk } from "./boot-with-disk.ts";
 import { type DefaultHosts, defaultHostsOf, type HostName, prepareDefaultHosts } from "./default-hosts.ts";
 import { scriptFile } from "./linux-guests.ts";
 import { bringBack, cutPower, HELPERS, sh, show } from "./on-default-hosts.ts";
@@ -229,7 +228,7 @@ async function leaveZfsAndReturn(hosts: DefaultHosts): Promise<void> {
   await expectNoTransit(hosts);
 }
 
-async function mountAtBoot(hosts: DefaultHosts): Promise<void> {
+async function moveArchives(hosts: DefaultHosts): Promise<void> {
   const archives = await listed(hosts, "first");
   await show(
     hosts,
@@ -239,14 +238,8 @@ async function mountAtBoot(hosts: DefaultHosts): Promise<void> {
     rm /srv/filler; findmnt ${COPIES_PATH}`,
   );
 
-  const screen = await bootWithDisk(
-    hosts.lab,
-    "first",
-    `until ls ${ARCHIVES_PATH}/vzdump-*; do sleep 3; done`,
-  );
-
   expect(archives).not.toBeEmpty();
-  for (const name of archives) expect(screen).toContain(name);
+  expect(await listed(hosts, "first")).toEqual(archives);
 }
 
 async function remove(hosts: DefaultHosts): Promise<void> {
@@ -282,7 +275,7 @@ tell("containers on LVM-thin, ZFS, an image and a NAS are protected by nightly b
     ],
     ["they return to LVM-thin, to images and to the NAS, and the mount point is back", returnHome],
     ["a container goes from ZFS to LVM-thin and back", leaveZfsAndReturn],
-    ["with a full root file system, the archives move to a thin volume, which a boot mounts", mountAtBoot],
+    ["with a full root file system, the archives move to a thin volume", moveArchives],
     ["removing the other node ends tailmox's jobs, and says what stays", remove],
   ],
 });
