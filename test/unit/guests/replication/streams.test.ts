@@ -22,10 +22,9 @@ const sh = (script: string) => ({
 test("a receiver that takes nothing holds the sender back, and its error message is reported", async () => {
   const mark = join(folder, "all-read");
   const output = outputOf(sh(`head -c 64M /dev/zero && touch ${mark}`));
-  await expect(feed(sh("sleep 2; echo out of space >&2; exit 1"), output)).rejects.toMatchObject({
-    likely: "out of space",
-  });
-  expect(await Bun.file(mark).exists()).toBe(false);
+  // The receiver looks for the mark itself, because nothing has to hold the sender back once it has ended.
+  const receiver = sh(`sleep 2; test -e ${mark} || echo out of space >&2; exit 1`);
+  await expect(feed(receiver, output)).rejects.toMatchObject({ likely: "out of space" });
 });
 
 test("a failed sender is an error even if the receiver succeeds", async () => {
