@@ -60,7 +60,7 @@ async function cutOff({ plan }: Fixture): Promise<void> {
 
 async function removeFailed(lab: Fixture): Promise<void> {
   await lab.sh("pve3", newJob("101-0", "pve1"));
-  await succeeds(lab, "pve3", `replicate 101 pve2 --schedule ${lateSchedule()}`);
+  await succeeds(lab, "pve3", `replicate 101 pve2 --rate 100mbit --schedule ${lateSchedule()}`);
   await untilQueue(lab, (copies) => copies.length === 0, "pve3");
   await remember(lab, "newest", await fillVolume(lab, "pve3", JOINED));
   await lab.sh("pve3", "pvesr run --id 101-1");
