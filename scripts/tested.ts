@@ -12,9 +12,9 @@ const RELEASES: Readonly<Record<string, string>> = { "real pve9": "9", "real pve
 export function requirementsPage(): string {
   const stored = Stored.parse(JSON.parse(read("docs/dev/evidence/test-results.json")));
   const [stories, others] = testedTables(stored);
-  return read("docs/reference/requirements.md")
-    .replace(/^\| Story \|.*\n(?:\|.*\n)+/m, () => stories)
-    .replace(/^\| Further test \|.*\n(?:\|.*\n)+/m, () => others);
+  return read("docs/reference/requirements.md").replace(/^\| Story \|.*\n(?:\n?\|.*\n)+/m, () =>
+    [stories, others].filter(Boolean).join("\n"),
+  );
 }
 
 /** A file has a row only if all of its tests have passed in one go, on the real programs and on a commit. */
@@ -38,7 +38,7 @@ export function testedTables(stored: z.infer<typeof Stored>): [stories: string, 
     .map(({ titles, run }) => `${subjectOf(titles)} | ${run}`);
   return [
     table(["Story", "What has passed", "Proxmox VE", "Commit"], stories),
-    table(["Further test", "Proxmox VE", "Commit"], others),
+    others.length > 0 ? table(["Further test", "Proxmox VE", "Commit"], others) : "",
   ];
 }
 
