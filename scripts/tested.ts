@@ -3,7 +3,7 @@
 import { readFileSync } from "node:fs";
 import { join } from "node:path";
 import type { z } from "zod";
-import { type Result, Stored } from "../test/results.ts";
+import { type Result, Stored } from "./stored-results.ts";
 
 const read = (path: string) => readFileSync(join(import.meta.dir, "..", path), "utf8");
 

@@ -4,9 +4,10 @@ import { createHash } from "node:crypto";
 import { existsSync } from "node:fs";
 import { mkdir, readFile, rename, writeFile } from "node:fs/promises";
 import { dirname, join, relative, resolve } from "node:path";
-import { z } from "zod";
+import type { z } from "zod";
 import { releaseOf } from "../lab/images/roots.ts";
 import { runOk } from "../scripts/run-ok.ts";
+import { Result, Stored, type Verdict } from "../scripts/stored-results.ts";
 import { messageOf } from "../src/errors.ts";
 import { alignColumns } from "../src/format.ts";
 
@@ -23,30 +24,10 @@ export interface Counts {
   skipped: number;
 }
 
-export const Verdict = z.enum(["pass", "fail", "skip"]);
-
 export interface Outcome extends Counts {
   /** By the test's full title. */
   readonly tests?: Readonly<Record<string, z.infer<typeof Verdict>>>;
 }
-
-const Result = z.object({
-  sources: z.string(),
-  /** It is missing unless the sources were those of a commit. */
-  commit: z.string().optional(),
-  date: z.string(),
-  passed: z.number(),
-  failed: z.number(),
-  skipped: z.number(),
-  seconds: z.number(),
-  /** How often it has passed with these sources since it last failed. */
-  inARow: z.number().optional(),
-  tests: z.record(z.string(), Verdict).optional(),
-});
-export type Result = z.infer<typeof Result>;
-
-/** The results by the programs that they ran on, and by the part's name. */
-export const Stored = z.record(z.string(), z.record(z.string(), Result));
 
 export interface Results {
   /** Returns the parts that have not passed with the present sources. */

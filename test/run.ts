@@ -9,10 +9,11 @@ import { cacheDir, projectDir } from "../lab/paths.ts";
 import { progressOnStderr } from "../lab/progress.ts";
 import { FOR_TESTS } from "../lab/setup/debian-packages.ts";
 import { ensureSetup } from "../lab/setup/setup.ts";
+import { Verdict } from "../scripts/stored-results.ts";
 import { messageOf } from "../src/errors.ts";
 import { staysInMemory } from "./in-memory.ts";
 import { isInQuickCheck } from "./quick-check.ts";
-import { type Counts, type Outcome, openResults, type Part, Verdict } from "./results.ts";
+import { type Counts, type Outcome, openResults, type Part } from "./results.ts";
 import {
   FIRST_PATH,
   IN_LAB,

@@ -1,6 +1,6 @@
 import { expect, test } from "bun:test";
+import type { Result } from "../../scripts/stored-results.ts";
 import { testedTables } from "../../scripts/tested.ts";
-import type { Result } from "../results.ts";
 
 const PASSED: Result = {
   sources: "digest",
