@@ -7,8 +7,8 @@ import { openGate } from "../src/host/gate.ts";
 import { openHost } from "../src/host/host.ts";
 import { noJournal } from "../src/host/log.ts";
 import { sshOptions, sshTransport } from "../src/host/ssh.ts";
-import { feed, outputOf, paced } from "../src/storage/pipe.ts";
-import { CHUNK, FilePool } from "../test/unit/storage/thin/file-pool.ts";
+import { feed, outputOf, paced } from "../src/storage-tools/pipe.ts";
+import { CHUNK, FilePool } from "../test/unit/storage-tools/lvm/file-pool.ts";
 
 const MIB = 2 ** 20;
 const [FAST_MIB = 0, ROUNDS = 0] = process.argv.slice(2).map(Number);

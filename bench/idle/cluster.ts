@@ -1,6 +1,6 @@
 import { putTailmox } from "../../lab/machines/exec.ts";
 import { loginServer } from "../../lab/tailnet/login-server.ts";
-import { pointSnapshot } from "../../src/storage/zfs/names.ts";
+import { pointSnapshot } from "../../src/storage-tools/zfs/names.ts";
 import { TWO_HOMES } from "../../test/real/linux-guests.ts";
 import { lateSchedule, SMALL_DISK, succeeds } from "../../test/scenarios/failovers.ts";
 import { type Fixture, startFixture } from "../../test/scenarios/fixture.ts";

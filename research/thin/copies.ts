@@ -1,8 +1,8 @@
 /** Attempts to get a wrong copy. */
 
 import assert from "node:assert/strict";
-import { clearMmp, removeLvs, snapshotLvs } from "../../src/storage/thin/lvm.ts";
-import { differingBytes, digestLv, unsharedBytes } from "../../src/storage/thin/transfer.ts";
+import { clearMmp, removeLvs, snapshotLvs } from "../../src/storage-tools/lvm/lvm.ts";
+import { differingBytes, digestLv, unsharedBytes } from "../../src/storage-tools/lvm/transfer.ts";
 import { DEVICE, DISK, GROUPS, type Options, type Pair } from "./pair.ts";
 
 export function cutAfter(bytes: number, then?: () => Promise<unknown>): Options {

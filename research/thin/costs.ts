@@ -3,8 +3,8 @@
 import assert from "node:assert/strict";
 import { basename, join } from "node:path";
 import { runOk } from "../../scripts/run-ok.ts";
-import { outputOf, paced } from "../../src/storage/pipe.ts";
-import { THIN_BLOCKS } from "../../src/storage/thin/programs.ts";
+import { THIN_BLOCKS } from "../../src/storage-tools/lvm/programs.ts";
+import { outputOf, paced } from "../../src/storage-tools/pipe.ts";
 import FRAGMENTED from "./fragmented.pl" with { type: "text" };
 import { DEVICE, type Pair } from "./pair.ts";
 

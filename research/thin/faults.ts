@@ -3,11 +3,11 @@
 import assert from "node:assert/strict";
 import { basename } from "node:path";
 import { partialName } from "../../src/model/disks/thin/layout.ts";
-import { POOL_STATUS, poolTroubles } from "../../src/storage/thin/health.ts";
-import { listThin } from "../../src/storage/thin/list.ts";
-import { createLv, removeLvs, snapshotLvs } from "../../src/storage/thin/lvm.ts";
-import { RUN_LVM } from "../../src/storage/thin/programs.ts";
-import { wasWritten } from "../../src/storage/thin/transfer.ts";
+import { POOL_STATUS, poolTroubles } from "../../src/storage-tools/lvm/health.ts";
+import { listThin } from "../../src/storage-tools/lvm/list.ts";
+import { createLv, removeLvs, snapshotLvs } from "../../src/storage-tools/lvm/lvm.ts";
+import { RUN_LVM } from "../../src/storage-tools/lvm/programs.ts";
+import { wasWritten } from "../../src/storage-tools/lvm/transfer.ts";
 import { DEVICE, DISK, type Pair } from "./pair.ts";
 
 /** The system calls with which LVM changes a disk or a device. */

@@ -1,8 +1,8 @@
 import assert from "node:assert/strict";
-import { POOL_STATUS, poolTroubles, repairPool } from "../../src/storage/thin/health.ts";
-import { listThin } from "../../src/storage/thin/list.ts";
-import { removeLvs, renameLv, snapshotLvs } from "../../src/storage/thin/lvm.ts";
-import { transferLv } from "../../src/storage/thin/transfer.ts";
+import { POOL_STATUS, poolTroubles, repairPool } from "../../src/storage-tools/lvm/health.ts";
+import { listThin } from "../../src/storage-tools/lvm/list.ts";
+import { removeLvs, renameLv, snapshotLvs } from "../../src/storage-tools/lvm/lvm.ts";
+import { transferLv } from "../../src/storage-tools/lvm/transfer.ts";
 import type { Machine } from "./machine.ts";
 import WRITER from "./writer.pl" with { type: "text" };
 

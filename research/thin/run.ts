@@ -1,5 +1,5 @@
 /**
- * Tries to break src/storage/thin/ on a real kernel with the real LVM, and measures it. It needs root, but no lab, and
+ * Tries to break src/storage-tools/lvm/ on a real kernel with the real LVM, and measures it. It needs root, but no lab, and
  * touches no disk of this machine: node run.mjs research/thin/run.ts [--suite bookworm] [--count N] [NAME...]
  */
 

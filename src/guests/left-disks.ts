@@ -10,7 +10,7 @@ import { isReplicated, volumesOf } from "../pve/guests/config.ts";
 import { datasetIn } from "../pve/guests/storage.ts";
 import type { ClusterConfig, PveNode } from "../pve/nodes.ts";
 import { jobsOf } from "../pve/replication/jobs.ts";
-import { isThin } from "../storage/volume-names.ts";
+import { isThin } from "../storage-tools/volume-names.ts";
 
 /*
  * A left disk is one without which a guest was failed over. It waits on the returning node under its own name until the

@@ -23,8 +23,8 @@ import {
 } from "../pve/guests/storage.ts";
 import { snapshotsOf } from "../pve/guests/storage-on-node.ts";
 import type { ClusterConfig, PveNode } from "../pve/nodes.ts";
-import { changeStorage, storageFailure } from "../storage/command.ts";
-import { isCloudInitName } from "../storage/volume-names.ts";
+import { changeStorage, storageFailure } from "../storage-tools/command.ts";
+import { isCloudInitName } from "../storage-tools/volume-names.ts";
 
 /**
  * Returns the record's disks that are not on ZFS, still exist, and that no guest uses or waits for. Throws E_TAKEOVER if

@@ -7,7 +7,7 @@ import type { NodeFacts } from "../model/placement/node-facts.ts";
 import type { Section } from "../pve/files/section-file.ts";
 import type { GuestSetup } from "../pve/guests/guest.ts";
 import type { ReplicationJob } from "../pve/replication/jobs.ts";
-import { isCloudInitName, isThin } from "../storage/volume-names.ts";
+import { isCloudInitName, isThin } from "../storage-tools/volume-names.ts";
 import type { Finding } from "./finding.ts";
 
 type Explanation = Pick<Finding, "what" | "why" | "fix">;

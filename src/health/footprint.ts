@@ -7,7 +7,7 @@ import { archiveFootprint } from "../model/disks/archive-footprint.ts";
 import { driver } from "../model/disks/disks.ts";
 import type { FootprintItem } from "../model/disks/footprint.ts";
 import type { InspectedCluster } from "../model/inspection/inspected.ts";
-import { isThin, poolOf, shownName } from "../storage/volume-names.ts";
+import { isThin, poolOf, shownName } from "../storage-tools/volume-names.ts";
 import { shortPoolsOf } from "./checks/space.ts";
 import type { Finding } from "./finding.ts";
 

@@ -11,8 +11,8 @@ import {
   finishActivation,
   type Inactivity,
   whyInactive,
-} from "../storage/thin/inactive.ts";
-import { lvPath, type ThinPool } from "../storage/thin/list.ts";
+} from "../storage-tools/lvm/inactive.ts";
+import { lvPath, type ThinPool } from "../storage-tools/lvm/list.ts";
 import type { Finding } from "./finding.ts";
 
 export async function readInactivePools(

@@ -6,7 +6,7 @@ import { diskOf, type LeftOut, shadowedDisks } from "../model/guests/left-out.ts
 import type { AdjustmentRecord } from "../model/records/adjustments.ts";
 import type { GuestSetup } from "../pve/guests/guest.ts";
 import { datasetOf, isShared, storageOf, zfsPoolOf } from "../pve/guests/storage.ts";
-import { asideName } from "../storage/volume-names.ts";
+import { asideName } from "../storage-tools/volume-names.ts";
 import type { Finding } from "./finding.ts";
 
 /** Replaces the advice to fail back if that would only restore disks, and the node has none of them. */

@@ -3,7 +3,7 @@
 import type { Host, Reader } from "../host/host.ts";
 import { routinely } from "../host/unattended.ts";
 import { stopUnit } from "../host/unit.ts";
-import { discardCopy } from "../storage/archives/rsync.ts";
+import { discardCopy } from "../storage-tools/rsync/rsync.ts";
 import type { PartStep } from "./parts/part.ts";
 import { BACKUP_HOOK, type BackupCopy, COPIES_UNIT, INCOMING_PATH } from "./records/backup-copies.ts";
 

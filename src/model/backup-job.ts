@@ -10,7 +10,7 @@ import {
   setting,
   withSetting,
 } from "../pve/files/section-file.ts";
-import { JOB_OPTIONS } from "../storage/archives/rsync.ts";
+import { JOB_OPTIONS } from "../storage-tools/rsync/rsync.ts";
 import { BACKUP_HOOK, type BackupCopy, COPIES_PATH, COPIES_STORAGE } from "./records/backup-copies.ts";
 
 export const JOBS_CFG = "/etc/pve/jobs.cfg";

@@ -1,7 +1,7 @@
 import { UserError } from "../errors.ts";
 import type { Host, Reader, SshLogin } from "../host/host.ts";
 import { rememberLast } from "../host/remember-last.ts";
-import { openZfs, type Zfs } from "../storage/zfs/zfs.ts";
+import { openZfs, type Zfs } from "../storage-tools/zfs/zfs.ts";
 import { linkAddress } from "./corosync/conf.ts";
 import { readNodeList } from "./corosync/files.ts";
 import { readJobFiles } from "./files/job-files.ts";

@@ -15,7 +15,7 @@ import { isConfiguredFor } from "../pve/guests/storage.ts";
 import { readNodeName } from "../pve/node.ts";
 import { type ClusterConfig, readClusterConfig } from "../pve/nodes.ts";
 import type { ClusterStatus } from "../pve/types.ts";
-import { thinObstacles } from "../storage/thin/support.ts";
+import { thinObstacles } from "../storage-tools/lvm/support.ts";
 
 interface Side extends Pick<ClusterConfig, "storages" | "homes" | "jobs"> {
   readonly nodes: readonly string[];

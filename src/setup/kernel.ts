@@ -9,7 +9,7 @@ import type { Host } from "../host/host.ts";
 import { applySteps, type Step } from "../host/step.ts";
 import { kernelObstacles } from "../model/disks/thin/kernel.ts";
 import { isMeantToRun } from "../pve/guests/guest.ts";
-import { isSafeForThin } from "../storage/thin/support.ts";
+import { isSafeForThin } from "../storage-tools/lvm/support.ts";
 import { kernelOfNextBoot, readKernels, rebootStep, updateSteps } from "../upgrade/index.ts";
 import { forSetup } from "./advice.ts";
 import type { Setup } from "./stage.ts";

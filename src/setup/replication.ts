@@ -10,7 +10,7 @@ import { canReplicate, nodesWithThin, nodesWithZfs } from "../model/storages/kin
 import { ASSUMED_MBIT } from "../model/transfers/decide.ts";
 import { needsRate } from "../model/transfers/link.ts";
 import { expectedRate, formatRate, rateFlag } from "../model/uplinks.ts";
-import { isThin } from "../storage/volume-names.ts";
+import { isThin } from "../storage-tools/volume-names.ts";
 import { atOneSite, type Facts, type Protected, type Setup, type Stage, type StageState } from "./stage.ts";
 
 /** The state of a stage that the storages do not allow. It stays open only while a guest has no other protection. */

@@ -13,8 +13,8 @@ import { openCluster } from "../../src/model/cluster.ts";
 import { driver } from "../../src/model/disks/disks.ts";
 import type { Copy } from "../../src/model/disks/driver.ts";
 import { identityOf, partialName, versionName, versionTags } from "../../src/model/disks/thin/layout.ts";
-import { renameLv, snapshotLvs } from "../../src/storage/thin/lvm.ts";
-import { digestLv, transferLv } from "../../src/storage/thin/transfer.ts";
+import { renameLv, snapshotLvs } from "../../src/storage-tools/lvm/lvm.ts";
+import { digestLv, transferLv } from "../../src/storage-tools/lvm/transfer.ts";
 import { disksOf, type Guest } from "./whole-machine-guests.ts";
 
 export const STORAGE = "lvmthin:local-lvm";

@@ -76,6 +76,6 @@ export function offeredNames(): Record<string, string[]> {
     "names on ZFS": ZFS_OBJECTS.flatMap(({ names }) => names),
     "names on LVM-thin": THIN_OBJECTS.flatMap(({ names }) => names),
     // The simulator plays these scripts itself, so no story shows what they write.
-    "names and tags in the scripts for LVM": inSources("src/storage/thin/scripts/*.pl", /\btmx[\w.]+/g),
+    "names and tags in the scripts for LVM": inSources("src/storage-tools/lvm/scripts/*.pl", /\btmx[\w.]+/g),
   };
 }

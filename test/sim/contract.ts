@@ -4,8 +4,8 @@ import { poll } from "../../src/host/run.ts";
 import type { Cluster } from "../../src/model/cluster.ts";
 import { FAILOVERS_STATE } from "../../src/model/records/failover-format.ts";
 import type { PveNode } from "../../src/pve/nodes.ts";
-import { hasChangedData } from "../../src/storage/zfs/changed.ts";
-import type { Dataset } from "../../src/storage/zfs/datasets.ts";
+import { hasChangedData } from "../../src/storage-tools/zfs/changed.ts";
+import type { Dataset } from "../../src/storage-tools/zfs/datasets.ts";
 
 /*
  * What the simulator claims about Proxmox, corosync and ZFS, observed through `Cluster`. The same cases run on the

@@ -1,10 +1,10 @@
 import type { Host } from "../../src/host/host.ts";
-import { freedBy } from "../../src/storage/thin/freed.ts";
-import { findLv, listThin } from "../../src/storage/thin/list.ts";
-import { createLv, removeLvs, snapshotLvs, tagLv } from "../../src/storage/thin/lvm.ts";
-import { readPoolStatus } from "../../src/storage/thin/status.ts";
-import { transferLv, unsharedBytes } from "../../src/storage/thin/transfer.ts";
-import { openZfs } from "../../src/storage/zfs/zfs.ts";
+import { freedBy } from "../../src/storage-tools/lvm/freed.ts";
+import { findLv, listThin } from "../../src/storage-tools/lvm/list.ts";
+import { createLv, removeLvs, snapshotLvs, tagLv } from "../../src/storage-tools/lvm/lvm.ts";
+import { readPoolStatus } from "../../src/storage-tools/lvm/status.ts";
+import { transferLv, unsharedBytes } from "../../src/storage-tools/lvm/transfer.ts";
+import { openZfs } from "../../src/storage-tools/zfs/zfs.ts";
 
 /*
  * What the simulator claims about the space in a pool. The same steps run on the simulator and on real ZFS and LVM,

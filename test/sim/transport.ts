@@ -16,7 +16,7 @@ import {
   REPAIR_POOL,
   RUN_LVM,
   THIN_BLOCKS,
-} from "../../src/storage/thin/programs.ts";
+} from "../../src/storage-tools/lvm/programs.ts";
 import { isInPve } from "./database.ts";
 import { FAULT_TEXT, faults, resultOf } from "./faults.ts";
 import { passesFirewall } from "./firewall.ts";

@@ -15,7 +15,7 @@ const FEATURES = [
   "health/",
   "links/",
 ];
-const GROUND = ["model/", "pve/", "storage/", "tailnet/", "host/"];
+const GROUND = ["model/", "pve/", "storage-tools/", "tailnet/", "host/"];
 const BASICS = [
   "errors.ts",
   "error-codes.ts",

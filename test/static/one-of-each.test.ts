@@ -80,7 +80,7 @@ const RULES: readonly Rule[] = [
     what: "commands for Proxmox's programs, ZFS and corosync",
     pattern:
       /\[\s*"(zfs|zpool|qm|pct|pvesr|ha-manager|pvecm|pvesh|corosync-(cmapctl|cfgtool|quorumtool|cpgtool|keygen))"(?!, "(qm|pct)")\s*[,\]]|\bpveshGet\(/,
-    home: ["pve/", "storage/"],
+    home: ["pve/", "storage-tools/"],
     except: {
       "host/read-only.ts": "It lists which of these commands a dry run may execute.",
       "testbed/": "It creates and controls VMs of its own, which no other feature does.",
@@ -120,7 +120,7 @@ const RULES: readonly Rule[] = [
   {
     what: "knowing ZFS",
     pattern: /\.zfs\b|\{(?: \w+,)* zfs(?:, \w+)* \}|from "[^"]*\/zfs\//,
-    home: ["model/disks/zfs/", "model/disks/disks.ts", "storage/probes.ts"],
+    home: ["model/disks/zfs/", "model/disks/disks.ts", "storage-tools/probes.ts"],
     except: {
       "pve/nodes.ts": "It gives each node its ZFS commands.",
       "model/registry/zfs.ts": "It declares the names.",

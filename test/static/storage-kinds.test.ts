@@ -7,7 +7,7 @@ import EXCEPTIONS from "./storage-kinds.json" with { type: "json" };
 
 /** The drivers, what chooses between them, and the code that describes the two kinds of storage, file system and job. */
 const HOME =
-  /^(?:storage\/|host\/free-space\.ts|pve\/replication\/|model\/disks\/(?:zfs\/|thin\/|disks\.ts|properties\.ts))/;
+  /^(?:storage-tools\/|host\/free-space\.ts|pve\/replication\/|model\/disks\/(?:zfs\/|thin\/|disks\.ts|properties\.ts))/;
 const KIND_TEST = /\b(?:isThin\w*|isOnThin|withoutThin|hasThinJob)\b|(?:[!=]==|\bcase) "(?:thin|zfs)"/g;
 
 function countIn(code: string): number {

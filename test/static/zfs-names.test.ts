@@ -4,8 +4,8 @@ import { join } from "node:path";
 import { Glob } from "bun";
 import { projectDir } from "../../lab/paths.ts";
 import { ZFS_OBJECTS } from "../../src/model/registry/zfs.ts";
-import * as volumes from "../../src/storage/volume-names.ts";
-import * as snapshots from "../../src/storage/zfs/names.ts";
+import * as volumes from "../../src/storage-tools/volume-names.ts";
+import * as snapshots from "../../src/storage-tools/zfs/names.ts";
 
 const sources = [...new Glob("**/*.{ts,sh,pl}").scanSync(join(projectDir, "src"))].map((file) => ({
   file,

@@ -7,7 +7,7 @@ import type { Cluster } from "../../model/cluster.ts";
 import { readDataBytes } from "../../model/disks/archive-room.ts";
 import { ARCHIVES_PATH, COPIES_PATH } from "../../model/records/backup-copies.ts";
 import type { GuestSetup } from "../../pve/guests/guest.ts";
-import { listArchives } from "../../storage/archives/archives.ts";
+import { listArchives } from "../../storage-tools/rsync/archives.ts";
 import { isAtHome, planBackups, recordObstacle, updateCopy } from "./promises.ts";
 import { claimRoom, readRoom } from "./room.ts";
 

@@ -11,8 +11,8 @@ import { ARCHIVES_PATH, COPIES_PATH, COPIES_STORAGE } from "../../model/records/
 import { makeIntake } from "../../model/versions/intake.ts";
 import { PROXMOX_MS } from "../../pve/ask.ts";
 import { isThere } from "../../pve/backups.ts";
-import { type Archive, listArchives, totalBytes } from "../../storage/archives/archives.ts";
-import { changeStorage } from "../../storage/command.ts";
+import { changeStorage } from "../../storage-tools/command.ts";
+import { type Archive, listArchives, totalBytes } from "../../storage-tools/rsync/archives.ts";
 import { readCopies } from "./promises.ts";
 
 /** The directory appears only when Proxmox first uses the storage. */

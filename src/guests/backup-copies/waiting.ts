@@ -4,7 +4,7 @@ import { obstacleOf, reasonOf } from "../../errors.ts";
 import type { Cluster } from "../../model/cluster.ts";
 import type { BackupCopy } from "../../model/records/backup-copies.ts";
 import { folderOf } from "../../pve/guests/storage-location.ts";
-import { type Archive, listArchives } from "../../storage/archives/archives.ts";
+import { type Archive, listArchives } from "../../storage-tools/rsync/archives.ts";
 import { readCopies } from "./promises.ts";
 
 export interface Waiting {

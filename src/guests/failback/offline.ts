@@ -27,7 +27,7 @@ import { snapshotNames, startupOf } from "../../pve/guests/config.ts";
 import { withoutSnapshots } from "../../pve/guests/edit-config.ts";
 import { type GuestSetup, readSetup } from "../../pve/guests/guest.ts";
 import { lacksQuorum } from "../../pve/membership.ts";
-import { unlessOutOfSpace } from "../../storage/pool.ts";
+import { unlessOutOfSpace } from "../../storage-tools/pool.ts";
 import { holdService, releaseService, SERVICE } from "../failover/handover.ts";
 import { findObstacle, takeBack } from "../failover/return-router.ts";
 import { isSameRouter, readRouters, updateRouter } from "../failover/routers.ts";

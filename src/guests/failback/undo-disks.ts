@@ -20,7 +20,7 @@ import { disksOf, isImage, systemDiskOf, volumeRole, volumesOf } from "../../pve
 import { readSetup } from "../../pve/guests/guest.ts";
 import { datasetIn, volumeName } from "../../pve/guests/storage.ts";
 import type { ClusterConfig } from "../../pve/nodes.ts";
-import { isThin } from "../../storage/volume-names.ts";
+import { isThin } from "../../storage-tools/volume-names.ts";
 import type { Returning } from "./find.ts";
 
 interface DiskPlan {

@@ -30,7 +30,7 @@ import type { HeldGuest } from "../../model/records/holds.ts";
 import { siteArgument } from "../../model/sites/arguments.ts";
 import type { GuestSetup } from "../../pve/guests/guest.ts";
 import type { ClusterConfig } from "../../pve/nodes.ts";
-import { isThin, MOUNTED_PREFIX, shownName } from "../../storage/volume-names.ts";
+import { isThin, MOUNTED_PREFIX, shownName } from "../../storage-tools/volume-names.ts";
 
 /** What the cluster has recorded about failovers. `guests` are the existing ones that any of the records names. */
 export interface FailoverOverview {

@@ -9,8 +9,8 @@ import { driver } from "../../model/disks/disks.ts";
 import { bytesOf } from "../../model/disks/replicas.ts";
 import { poolTitle, RoomError } from "../../model/storages/space.ts";
 import { formatGivingWay, type Intake, makeIntake, planIntake, waysOn } from "../../model/versions/intake.ts";
-import { SNAPSHOT_BYTES } from "../../storage/pool.ts";
-import { poolOf } from "../../storage/volume-names.ts";
+import { SNAPSHOT_BYTES } from "../../storage-tools/pool.ts";
+import { poolOf } from "../../storage-tools/volume-names.ts";
 import type { Migration } from "./plan.ts";
 import { intakeOf } from "./space.ts";
 

@@ -49,7 +49,7 @@ import {
 } from "../../pve/guests/storage.ts";
 import { putBackUid } from "../../pve/guests/taken-uids.ts";
 import type { ClusterConfig, PveNode } from "../../pve/nodes.ts";
-import { isThin } from "../../storage/volume-names.ts";
+import { isThin } from "../../storage-tools/volume-names.ts";
 import { protectLeftDisks } from "../left-disks.ts";
 import { isMovedWhileOff, moveToPlaces } from "./move-disks.ts";
 

@@ -14,7 +14,7 @@ import type { GuestSetup } from "../../pve/guests/guest.ts";
 import { moveVolume } from "../../pve/guests/guests.ts";
 import type { PveNode } from "../../pve/nodes.ts";
 import { syncNode } from "../../pve/publish-address.ts";
-import { isCloudInitName } from "../../storage/volume-names.ts";
+import { isCloudInitName } from "../../storage-tools/volume-names.ts";
 import { freeVolume } from "../old-disks.ts";
 import { addTransit, TRANSIT_SPACE, tidyTransit } from "./transit.ts";
 

@@ -11,7 +11,7 @@ import type { GuestSetup } from "../../pve/guests/guest.ts";
 import { datasetIn, otherPoolsOf } from "../../pve/guests/storage.ts";
 import type { ClusterConfig, PveNode } from "../../pve/nodes.ts";
 import { jobsOf, type ReplicationJob } from "../../pve/replication/jobs.ts";
-import { isThin } from "../../storage/volume-names.ts";
+import { isThin } from "../../storage-tools/volume-names.ts";
 import { readProxmoxStart } from "../no-quorum/boot-order.ts";
 import { isLinkedClone } from "./live.ts";
 

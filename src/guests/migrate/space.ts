@@ -16,8 +16,8 @@ import {
 import { assertIntake, type Intake, type Wording } from "../../model/versions/intake.ts";
 import type { GuestSetup } from "../../pve/guests/guest.ts";
 import type { PveNode } from "../../pve/nodes.ts";
-import { SNAPSHOT_BYTES } from "../../storage/pool.ts";
-import { poolOf } from "../../storage/volume-names.ts";
+import { SNAPSHOT_BYTES } from "../../storage-tools/pool.ts";
+import { poolOf } from "../../storage-tools/volume-names.ts";
 import { type FullCopy, lacksFullSize } from "./full-copy.ts";
 import { refusal } from "./refusals.ts";
 

@@ -19,7 +19,7 @@ import { datasetIn, storageOf } from "../../pve/guests/storage.ts";
 import { mountOf } from "../../pve/guests/storage-location.ts";
 import { snapshotsOf } from "../../pve/guests/storage-on-node.ts";
 import { hasTrait } from "../../pve/traits/storage-types.ts";
-import { spaceOfMount } from "../../storage/volume-names.ts";
+import { spaceOfMount } from "../../storage-tools/volume-names.ts";
 import {
   bytesIn,
   type CopyFacts,

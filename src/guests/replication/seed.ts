@@ -13,7 +13,7 @@ import { partSteps } from "../../model/parts/steps.ts";
 import { commandOf } from "../../model/records/initial-syncs.ts";
 import type { ClusterConfig, PveNode } from "../../pve/nodes.ts";
 import type { ReplicaId } from "../../pve/replication/jobs.ts";
-import { paced } from "../../storage/pipe.ts";
+import { paced } from "../../storage-tools/pipe.ts";
 import { isComplete, readParts, writeParts } from "./parts.ts";
 import {
   assertTargetCapacity,

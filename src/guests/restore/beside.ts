@@ -28,8 +28,8 @@ import { configPath } from "../../pve/guests/guest.ts";
 import { NO_POINTS_TAG, settingsAt } from "../../pve/guests/snapshots.ts";
 import { datasetsIn } from "../../pve/guests/storage.ts";
 import { readVmidRules, recordVmid, whyVmidRefused } from "../../pve/guests/vmids.ts";
-import { SNAPSHOT_BYTES } from "../../storage/pool.ts";
-import { guestOfDisk, isCloudInitName, MOUNTED_PREFIX, shownName } from "../../storage/volume-names.ts";
+import { SNAPSHOT_BYTES } from "../../storage-tools/pool.ts";
+import { guestOfDisk, isCloudInitName, MOUNTED_PREFIX, shownName } from "../../storage-tools/volume-names.ts";
 
 /** On the guest's own node, a clone does not get in the way of the next replication run. */
 function nodeFor(point: DiskVersion, { guests }: Versions): string {

@@ -13,7 +13,7 @@ import { readCosts, readSavedSpace } from "../../model/versions/cost.ts";
 import type { Naming } from "../../model/versions/own-snapshots.ts";
 import type { DiskVersion, Version, Versions } from "../../model/versions/version.ts";
 import { type GuestSetup, readSetup } from "../../pve/guests/guest.ts";
-import { isSaved } from "../../storage/volume-names.ts";
+import { isSaved } from "../../storage-tools/volume-names.ts";
 import { planDeletion } from "../unreplicated/deletion.ts";
 import { type FileArchive, planKeepFiles } from "./keep-files.ts";
 import { readAgain, type ScheduledPoint } from "./scheduled/guests.ts";

@@ -15,7 +15,7 @@ import { percentOf } from "../../model/space/limits.ts";
 import { MOUNT_WARNING } from "../../model/versions/clone.ts";
 import { localTime } from "../../model/versions/times.ts";
 import type { DiskVersion } from "../../model/versions/version.ts";
-import { isCloudInitName, isFileSystem, shownName } from "../../storage/volume-names.ts";
+import { isCloudInitName, isFileSystem, shownName } from "../../storage-tools/volume-names.ts";
 import ARCHIVE_FILES from "./archive-files.sh" with { type: "text" };
 
 /** This is part of --json. */

@@ -36,7 +36,7 @@ import { withoutUid } from "../../pve/guests/uid.ts";
 import { recordVmid } from "../../pve/guests/vmids.ts";
 import type { ClusterConfig, PveNode } from "../../pve/nodes.ts";
 import { syncNode } from "../../pve/publish-address.ts";
-import { isSaved } from "../../storage/volume-names.ts";
+import { isSaved } from "../../storage-tools/volume-names.ts";
 import { prepareStart, switchDisks } from "../make-live.ts";
 import { assertAllowedVmid, assertFreeVmid, taken } from "./beside.ts";
 

@@ -25,7 +25,7 @@ import { withSettings } from "../../pve/guests/edit-config.ts";
 import { setupOf } from "../../pve/guests/guest.ts";
 import { datasetIn, otherPoolsOf } from "../../pve/guests/storage.ts";
 import { hasThinJob } from "../../pve/replication/jobs.ts";
-import { byKind, isThin } from "../../storage/volume-names.ts";
+import { byKind, isThin } from "../../storage-tools/volume-names.ts";
 import { discardRestore, readRestores, restoreDisks, withRestoredDisks } from "../from-backup/restore.ts";
 
 /** The saved data that an earlier run has made from a backup. It is complete once it lists its disks. */

@@ -41,7 +41,7 @@ import { settingsAt } from "../../pve/guests/snapshots.ts";
 import { datasetIn, datasetsIn } from "../../pve/guests/storage.ts";
 import { addressOf, type ClusterConfig, type PveNode, readClusterConfig } from "../../pve/nodes.ts";
 import { isKnownKey } from "../../pve/traits/config-keys.ts";
-import { TEST_INFIX } from "../../storage/volume-names.ts";
+import { TEST_INFIX } from "../../storage-tools/volume-names.ts";
 import type { FailoverOptions } from "../failover/failover.ts";
 import {
   assertSelectable,

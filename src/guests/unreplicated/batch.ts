@@ -10,7 +10,7 @@ import {
   isOpen,
   nameOf,
 } from "../../model/records/failovers.ts";
-import { Transfers } from "../../storage/pipe.ts";
+import { Transfers } from "../../storage-tools/pipe.ts";
 
 /**
  * Collects the results of one step of many records, and writes them to /etc/pve together, because each write sends a

@@ -26,7 +26,7 @@ import {
 import { deleteSavedConfig } from "../../model/records/saved-configs.ts";
 import { assertNamed, type Naming, namesOf } from "../../model/versions/own-snapshots.ts";
 import { datasetIn } from "../../pve/guests/storage.ts";
-import { isSaved, shownName } from "../../storage/volume-names.ts";
+import { isSaved, shownName } from "../../storage-tools/volume-names.ts";
 import { freeVolume, readOldDisks, readOldSnapshots } from "../old-disks.ts";
 
 interface Deletion extends Plan {

@@ -18,7 +18,7 @@ import { LOCAL_CONF } from "../../pve/corosync/files.ts";
 import { thinPoolsOf } from "../../pve/guests/storage.ts";
 import { parseMembers } from "../../pve/membership.ts";
 import type { ClusterConfig, PveNode } from "../../pve/nodes.ts";
-import { guestOfDisk, parseVolume, shownName } from "../../storage/volume-names.ts";
+import { guestOfDisk, parseVolume, shownName } from "../../storage-tools/volume-names.ts";
 import { SERVICE } from "../failover/handover.ts";
 import { findForeignInstances } from "../failover/instances.ts";
 import { withdrawConfirmations } from "../failover/plan/confirmed.ts";

@@ -19,7 +19,7 @@ import { settingsIn, withoutSnapshots } from "../../pve/guests/edit-config.ts";
 import { configPath, findSetup, readSetup } from "../../pve/guests/guest.ts";
 import { mergeSnapshots } from "../../pve/guests/merge-snapshots.ts";
 import type { ClusterConfig, PveNode } from "../../pve/nodes.ts";
-import { isThin } from "../../storage/volume-names.ts";
+import { isThin } from "../../storage-tools/volume-names.ts";
 import { readMinorityConfig } from "../failover/instances.ts";
 import { listCopies } from "./deleted/copies.ts";
 

@@ -28,7 +28,7 @@ import { findSetup, type GuestSetup } from "../../pve/guests/guest.ts";
 import { otherPoolsOf } from "../../pve/guests/storage.ts";
 import type { ClusterConfig, PveNode } from "../../pve/nodes.ts";
 import { findJob, jobsOf } from "../../pve/replication/jobs.ts";
-import { unlessOutOfSpace } from "../../storage/pool.ts";
+import { unlessOutOfSpace } from "../../storage-tools/pool.ts";
 import { keepsRunning, stopSecondInstance } from "../failover/instances.ts";
 import { protectLeftDisks } from "../left-disks.ts";
 

@@ -28,7 +28,7 @@ import { findSetup } from "../../pve/guests/guest.ts";
 import { readMembers } from "../../pve/membership.ts";
 import type { ClusterConfig, PveNode } from "../../pve/nodes.ts";
 import { jobsOf, type ReplicationJob } from "../../pve/replication/jobs.ts";
-import { unlessOutOfSpace } from "../../storage/pool.ts";
+import { unlessOutOfSpace } from "../../storage-tools/pool.ts";
 import { rememberIfOff } from "../failover/finish.ts";
 import { keepsRunning, leaveRunning, type StopOutcome, stopSecondInstance } from "../failover/instances.ts";
 import { readRouters, updateRouter } from "../failover/routers.ts";

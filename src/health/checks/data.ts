@@ -11,7 +11,7 @@ import { armHaAgain } from "../../pve/ha/disarm.ts";
 import { freeHa } from "../../pve/ha/stuck.ts";
 import { kindOfJob } from "../../pve/replication/jobs.ts";
 import { syncUnit } from "../../pve/replication/thin-jobs.ts";
-import { asideName } from "../../storage/volume-names.ts";
+import { asideName } from "../../storage-tools/volume-names.ts";
 import type { Check, Finding } from "../finding.ts";
 import { restartPmxcfs, settingsOf } from "./configuration.ts";
 

@@ -15,7 +15,7 @@ import {
   shortName,
   spaceAdvice,
 } from "../../model/records/failovers.ts";
-import { shownName } from "../../storage/volume-names.ts";
+import { shownName } from "../../storage-tools/volume-names.ts";
 import type { Check, Finding } from "../finding.ts";
 import { instanceOf } from "./instances.ts";
 import { formatMeasured } from "./saved-space.ts";

@@ -5,7 +5,7 @@ import type { FileSystem } from "../../host/free-space.ts";
 import { commandFailed, runOrThrow } from "../../host/run.ts";
 import type { InspectedCluster, InspectedNode } from "../../model/inspection/inspected.ts";
 import { systemFillOf } from "../../model/space/limits.ts";
-import { poolOf } from "../../storage/volume-names.ts";
+import { poolOf } from "../../storage-tools/volume-names.ts";
 import type { Check, Finding } from "../finding.ts";
 import { shortPoolsOf } from "./space.ts";
 

@@ -4,7 +4,7 @@ import { size } from "../../format.ts";
 import { failoversOf, type InspectedCluster, type InspectedNode } from "../../model/inspection/inspected.ts";
 import { type FailoverRecord, formatSavedData, isWholeDisk, nameOf } from "../../model/records/failovers.ts";
 import { deletionCommand, type SavedInPool } from "../../model/records/saved-space.ts";
-import { shownName } from "../../storage/volume-names.ts";
+import { shownName } from "../../storage-tools/volume-names.ts";
 import type { Finding } from "../finding.ts";
 
 /** A longer list would bury the other findings. */

@@ -2,7 +2,7 @@ import { formatGuests, size, utcTime } from "../../format.ts";
 import type { InspectedCluster, InspectedNode } from "../../model/inspection/inspected.ts";
 import { fillOf } from "../../model/space/limits.ts";
 import { describeSpace, freeUpAdvice } from "../../model/storages/space.ts";
-import type { PoolSpace } from "../../storage/pool.ts";
+import type { PoolSpace } from "../../storage-tools/pool.ts";
 import type { Check, Finding } from "../finding.ts";
 import { growthOf } from "./growth.ts";
 

@@ -7,8 +7,8 @@ import { GIVE_UP_NOTE, THIN_SERVICE } from "../../model/parts/thin.ts";
 import type { PoolWatch, WatchedPool } from "../../model/records/thin-pools.ts";
 import { percentOf } from "../../model/space/limits.ts";
 import type { Trend } from "../../model/space/trend.ts";
-import { COUNT_LIMITS, describeCount, renewalAdvice } from "../../storage/thin/counters.ts";
-import { THRESHOLD_SETTING, thresholdAdvice } from "../../storage/thin/thresholds.ts";
+import { COUNT_LIMITS, describeCount, renewalAdvice } from "../../storage-tools/lvm/counters.ts";
+import { THRESHOLD_SETTING, thresholdAdvice } from "../../storage-tools/lvm/thresholds.ts";
 import type { Finding } from "../finding.ts";
 import { growthOf } from "./growth.ts";
 

@@ -3,7 +3,7 @@ import { clock } from "../../host/clock.ts";
 import type { Gathered } from "../../host/gather.ts";
 import { line, parseJson } from "../../host/json.ts";
 import { type ConfNode, linkAddress } from "../../pve/corosync/conf.ts";
-import { POINTS_ANSWER, pointsAnswer, STORAGE_FILTERS } from "../../storage/probes.ts";
+import { POINTS_ANSWER, pointsAnswer, STORAGE_FILTERS } from "../../storage-tools/probes.ts";
 import { MONITOR_PORT } from "../dashboard-address.ts";
 import { followUpJson } from "./alerts.ts";
 import type { OwnAnswers } from "./reader.ts";

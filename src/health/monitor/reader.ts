@@ -15,7 +15,7 @@ import { ADJUSTMENTS_FILE } from "../../model/records/adjustments.ts";
 import { FAILOVERS_FILE } from "../../model/records/failover-format.ts";
 import { NETWORK_UNIT } from "../../model/records/network-status.ts";
 import { STATS_QUERY } from "../../pve/corosync/runtime.ts";
-import { withoutWakingDisks } from "../../storage/probes.ts";
+import { withoutWakingDisks } from "../../storage-tools/probes.ts";
 import { ACTIONS_PROBE } from "./actions.ts";
 import { guestsProbe } from "./guests.ts";
 import READER_SCRIPT from "./monitor-reader.sh" with { type: "text" };

@@ -3,7 +3,7 @@
 import { basename } from "node:path/posix";
 import { configPath, findSetup } from "../../pve/guests/guest.ts";
 import type { ClusterConfig } from "../../pve/nodes.ts";
-import { parseVolume, SAVED_PREFIX, TEST_INFIX } from "../../storage/volume-names.ts";
+import { parseVolume, SAVED_PREFIX, TEST_INFIX } from "../../storage-tools/volume-names.ts";
 import type { Cluster } from "../cluster.ts";
 import { readFailovers } from "../records/failover-file.ts";
 import {

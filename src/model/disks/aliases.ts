@@ -16,7 +16,7 @@ import {
   wantedAliases,
 } from "../../pve/guests/storage-on-node.ts";
 import type { ClusterConfig } from "../../pve/nodes.ts";
-import { guestOfDisk } from "../../storage/volume-names.ts";
+import { guestOfDisk } from "../../storage-tools/volume-names.ts";
 
 /**
  * Records under which IDs the target keeps the guest's volumes. It precedes each sync, because the owner may have added or

@@ -1,7 +1,7 @@
 /** The archives and the unfinished copies in tailmox's storage on one node, and how the owner frees them. */
 
 import type { Reader } from "../../host/host.ts";
-import { type Archive, listArchives } from "../../storage/archives/archives.ts";
+import { type Archive, listArchives } from "../../storage-tools/rsync/archives.ts";
 import type { Cluster } from "../cluster.ts";
 import { type ClusterFacts, readClusterFacts } from "../guests/cluster-facts.ts";
 import {

@@ -9,7 +9,7 @@ import { thinPoolsOf } from "../../pve/guests/storage.ts";
 import type { PveNode } from "../../pve/nodes.ts";
 import type { ReplicationJob } from "../../pve/replication/jobs.ts";
 import { findJob, kindOfJob } from "../../pve/replication/jobs.ts";
-import { isThin, withoutThin } from "../../storage/volume-names.ts";
+import { isThin, withoutThin } from "../../storage-tools/volume-names.ts";
 import type { Cluster } from "../cluster.ts";
 import { readFailovers } from "../records/failover-file.ts";
 import type { DataSwitch } from "../records/switches.ts";
@@ -30,7 +30,7 @@ import type { Scope } from "./volume.ts";
 import { onlyOnZfs, zfsDriver as zfs } from "./zfs/driver.ts";
 import { rebaseReplicas, updateReplica } from "./zfs/exchange.ts";
 
-export { readLogicalBytes } from "../../storage/zfs/datasets.ts";
+export { readLogicalBytes } from "../../storage-tools/zfs/datasets.ts";
 export { transferLimitPart } from "./zfs/job-rates.ts";
 export { zfsSamplesPart } from "./zfs/sample.ts";
 export type { Run } from "./zfs/upkeep/runs.ts";

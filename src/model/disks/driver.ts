@@ -10,7 +10,7 @@ import type { GuestConfig } from "../../pve/guests/config.ts";
 import type { GuestSetup } from "../../pve/guests/guest.ts";
 import type { ClusterConfig, PveNode } from "../../pve/nodes.ts";
 import type { ReplicaId } from "../../pve/replication/jobs.ts";
-import type { PoolSpace } from "../../storage/pool.ts";
+import type { PoolSpace } from "../../storage-tools/pool.ts";
 import type { Cluster } from "../cluster.ts";
 import type { Failover, SavedDisk } from "../records/failovers.ts";
 import type { InitialSync } from "../records/initial-syncs.ts";

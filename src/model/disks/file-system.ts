@@ -5,7 +5,7 @@ import { commandFailed, runOrThrow } from "../../host/run.ts";
 import { unix } from "../../host/unix-text.ts";
 import type { Section } from "../../pve/files/section-file.ts";
 import { isAvailableOn, zfsPoolOf } from "../../pve/guests/storage.ts";
-import { poolOf } from "../../storage/volume-names.ts";
+import { poolOf } from "../../storage-tools/volume-names.ts";
 import type { Capacity } from "../space/limits.ts";
 import { readThin } from "./thin/pools.ts";
 

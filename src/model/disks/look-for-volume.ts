@@ -1,6 +1,6 @@
 import { dirname } from "node:path/posix";
 import { datasetOf, listVolumes, storageOf } from "../../pve/guests/storage.ts";
-import { isThin } from "../../storage/volume-names.ts";
+import { isThin } from "../../storage-tools/volume-names.ts";
 import type { Cluster } from "../cluster.ts";
 import { driver } from "./disks.ts";
 

@@ -9,9 +9,9 @@ import { type Section, setting } from "../../pve/files/section-file.ts";
 import { isReplicated, volumesOf } from "../../pve/guests/config.ts";
 import type { GuestSetup } from "../../pve/guests/guest.ts";
 import { guestOfJob, parseJob } from "../../pve/replication/jobs.ts";
-import type { StorageFacts } from "../../storage/probes.ts";
-import { whyUnusable } from "../../storage/thin/health.ts";
-import { isCloudInitName, isThin, poolOf, shownName } from "../../storage/volume-names.ts";
+import { whyUnusable } from "../../storage-tools/lvm/health.ts";
+import type { StorageFacts } from "../../storage-tools/probes.ts";
+import { isCloudInitName, isThin, poolOf, shownName } from "../../storage-tools/volume-names.ts";
 import { thinFactsOf } from "./probed.ts";
 
 export interface LostDisks {

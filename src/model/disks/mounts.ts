@@ -4,7 +4,7 @@ import { basename } from "node:path/posix";
 import type { Host } from "../../host/host.ts";
 import type { RunResult } from "../../host/run.ts";
 import { unix } from "../../host/unix-text.ts";
-import { shownName } from "../../storage/volume-names.ts";
+import { shownName } from "../../storage-tools/volume-names.ts";
 import type { MountedVolume, Unmounted } from "./driver.ts";
 import MOUNT_DISK from "./mount-disk.sh" with { type: "text" };
 

@@ -3,7 +3,7 @@ import { isReplicated, volumesOf } from "../../pve/guests/config.ts";
 import type { GuestSetup } from "../../pve/guests/guest.ts";
 import { datasetIn, ownerOfVolume } from "../../pve/guests/storage.ts";
 import type { ClusterConfig } from "../../pve/nodes.ts";
-import { isFileSystem, parseVolume, SAVED_PREFIX, THIN_PREFIX } from "../../storage/volume-names.ts";
+import { isFileSystem, parseVolume, SAVED_PREFIX, THIN_PREFIX } from "../../storage-tools/volume-names.ts";
 import { type FailoverRecord, nameOf } from "../records/failovers.ts";
 import { propertiesOn } from "./properties.ts";
 

@@ -1,12 +1,12 @@
-/** Finds the volumes and replicas of guests in what a node's probes have listed (src/storage/probes.ts). */
+/** Finds the volumes and replicas of guests in what a node's probes have listed (src/storage-tools/probes.ts). */
 
 import { dirname } from "node:path/posix";
 import { clock } from "../../host/clock.ts";
 import { type Section, setting } from "../../pve/files/section-file.ts";
 import type { GuestSetup } from "../../pve/guests/guest.ts";
-import type { StorageFacts } from "../../storage/probes.ts";
-import { lvPath } from "../../storage/thin/list.ts";
-import { guestOfDisk, isThin, poolOf, shownName } from "../../storage/volume-names.ts";
+import { lvPath } from "../../storage-tools/lvm/list.ts";
+import type { StorageFacts } from "../../storage-tools/probes.ts";
+import { guestOfDisk, isThin, poolOf, shownName } from "../../storage-tools/volume-names.ts";
 import { isArchiveVolume } from "./thin/archive-volume.ts";
 import { type ThinNode, thinNodeOf } from "./thin/pools.ts";
 import { withFollowedNames } from "./thin/renamed.ts";

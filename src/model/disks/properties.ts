@@ -5,7 +5,7 @@
 
 import { MIN_LIMIT_MBIT } from "../../pve/replication/job-rate.ts";
 import type { JobKind } from "../../pve/replication/jobs.ts";
-import { isThin } from "../../storage/volume-names.ts";
+import { isThin } from "../../storage-tools/volume-names.ts";
 
 interface DriverProperties {
   /** Proxmox's scheduler runs the jobs, and `pvesr` manages them. Otherwise tailmox-thin.service runs them. */

@@ -7,7 +7,7 @@ import type { JobKind, ReplicaId, ReplicationJob } from "../../pve/replication/j
 import { guestOfJob } from "../../pve/replication/jobs.ts";
 import type { JobSettings } from "../../pve/replication/replication.ts";
 import { isPostponed } from "../../pve/replication/state.ts";
-import type { Usages } from "../../storage/pool.ts";
+import type { Usages } from "../../storage-tools/pool.ts";
 import type { Cluster } from "../cluster.ts";
 import type { InitialSync } from "../records/initial-syncs.ts";
 import { assertNotMoved, readEntries } from "../sites/moved.ts";

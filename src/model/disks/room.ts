@@ -3,8 +3,8 @@
 import type { Section } from "../../pve/files/section-file.ts";
 import { isThinStorage } from "../../pve/files/thin-storages.ts";
 import { zfsPoolOf } from "../../pve/guests/storage.ts";
-import type { StorageFacts } from "../../storage/probes.ts";
-import { guestOfDisk, isThin } from "../../storage/volume-names.ts";
+import type { StorageFacts } from "../../storage-tools/probes.ts";
+import { guestOfDisk, isThin } from "../../storage-tools/volume-names.ts";
 import type { Room } from "../protection-plan/types.ts";
 import { roomBefore } from "../space/limits.ts";
 import { thinFactsOf } from "./probed.ts";

@@ -9,7 +9,7 @@ import { configPath, type GuestSetup } from "../../pve/guests/guest.ts";
 import { datasetIn, ownerOfVolume } from "../../pve/guests/storage.ts";
 import { datasetLeftOn, volidOn } from "../../pve/guests/storage-on-node.ts";
 import type { ClusterConfig, PveNode } from "../../pve/nodes.ts";
-import type { Transfers } from "../../storage/pipe.ts";
+import type { Transfers } from "../../storage-tools/pipe.ts";
 import type { Cluster } from "../cluster.ts";
 import { disksOf, leftOutOn, readRecordedGuests } from "../guests/left-out.ts";
 import { readAdjustments } from "../records/adjustments.ts";

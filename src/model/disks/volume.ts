@@ -1,5 +1,5 @@
 import type { PveNode } from "../../pve/nodes.ts";
-import type { Usage } from "../../storage/pool.ts";
+import type { Usage } from "../../storage-tools/pool.ts";
 
 /** What the features see of a volume on one node. */
 export interface Volume extends Usage {

@@ -10,7 +10,7 @@ import type { PvecmStatus } from "../../pve/quorum.ts";
 import type { FutureJob } from "../../pve/replication/future-jobs.ts";
 import type { ReplicationJob } from "../../pve/replication/jobs.ts";
 import type { FailedCopy, JobState, LateCopy, UntriedJob } from "../../pve/replication/state.ts";
-import type { PoolSpace } from "../../storage/pool.ts";
+import type { PoolSpace } from "../../storage-tools/pool.ts";
 import type { ServedName } from "../../tailnet/cli/serve.ts";
 import type { Prefs, TailnetStatus } from "../../tailnet/cli/tailnet.ts";
 import type { LanNameChange } from "../access/lan-name.ts";

@@ -27,7 +27,7 @@ import {
   untriedJobs,
 } from "../../pve/replication/state.ts";
 import { daysLeft } from "../../pve/web-certificate.ts";
-import { parsePools } from "../../storage/probes.ts";
+import { parsePools } from "../../storage-tools/probes.ts";
 import { parseServedNames } from "../../tailnet/cli/serve.ts";
 import { parsePrefs, parseStatus } from "../../tailnet/cli/tailnet.ts";
 import { lanNameChange } from "../access/lan-name.ts";

@@ -15,7 +15,7 @@ import { GUEST_LIST } from "../../pve/ha/stuck.ts";
 import { GROUP_QUERY } from "../../pve/pmxcfs.ts";
 import { REPLICATION_STATE, SPACE_ERRORS_PROBE } from "../../pve/replication/state.ts";
 import { THIN_STATES_PROBE } from "../../pve/replication/thin-state.ts";
-import { POOL_PROBES } from "../../storage/probes.ts";
+import { POOL_PROBES } from "../../storage-tools/probes.ts";
 import { ROUTING_PROBES } from "../access/subnet-routes.ts";
 import { bootNeedsProbes } from "../guests/probed-needs.ts";
 import { APPLIED_STATE, CONFIG_TIMER, CONFIG_UNIT } from "../records/applied.ts";

@@ -9,7 +9,7 @@ import { isSameApartFromMeta } from "../../pve/guests/uid.ts";
 import { listRunning } from "../../pve/membership.ts";
 import type { ClusterConfig } from "../../pve/nodes.ts";
 import { keyPattern } from "../../pve/traits/config-keys.ts";
-import { withoutThin } from "../../storage/volume-names.ts";
+import { withoutThin } from "../../storage-tools/volume-names.ts";
 import type { Cluster } from "../cluster.ts";
 import { driver } from "../disks/disks.ts";
 import { DECISIONS_STATE, type Decision } from "../records/decisions.ts";

@@ -3,7 +3,7 @@ import { isInstalledProgram } from "../../host/program.ts";
 import { isOutdated, type Service, updateService } from "../../host/service.ts";
 import { isActiveOrMasked, unitPath } from "../../host/unit.ts";
 import { THIN_JOBS_FILE } from "../../pve/files/job-files.ts";
-import { THIN_PREFIX } from "../../storage/volume-names.ts";
+import { THIN_PREFIX } from "../../storage-tools/volume-names.ts";
 import { parseQueue, QUEUE_FILE } from "../records/initial-syncs.ts";
 import { REPLICAS_STATE } from "../records/replicas.ts";
 import { THIN_UNIT } from "../records/thin-pools.ts";

@@ -7,8 +7,8 @@ import { unix } from "../../host/unix-text.ts";
 import type { GuestSetup } from "../../pve/guests/guest.ts";
 import { isAvailableOn, listVolumes } from "../../pve/guests/storage.ts";
 import { keyIs } from "../../pve/traits/config-keys.ts";
-import { parseStorageFacts, STORAGE_PROBES, type StorageFacts } from "../../storage/probes.ts";
-import { LIST_THIN } from "../../storage/thin/list.ts";
+import { LIST_THIN } from "../../storage-tools/lvm/list.ts";
+import { parseStorageFacts, STORAGE_PROBES, type StorageFacts } from "../../storage-tools/probes.ts";
 import { NETWORK_UNIT } from "../records/network-status.ts";
 import type { IdRange } from "../replicas/id-maps.ts";
 

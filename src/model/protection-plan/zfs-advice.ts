@@ -8,7 +8,7 @@ import type { GuestSetup } from "../../pve/guests/guest.ts";
 import { isAvailableOn, zfsPoolOf } from "../../pve/guests/storage.ts";
 import { thinStoragesOn } from "../../pve/guests/storage-on-node.ts";
 import type { ClusterConfig } from "../../pve/nodes.ts";
-import { poolOf } from "../../storage/volume-names.ts";
+import { poolOf } from "../../storage-tools/volume-names.ts";
 import { moveAdvice } from "./move-advice.ts";
 
 type Storages = Pick<ClusterConfig, "storages" | "homes">;

@@ -5,7 +5,7 @@ import { rememberLast } from "../../host/remember-last.ts";
 import { commandFailed, runOrThrow, SYNC_MS } from "../../host/run.ts";
 import { parseState } from "../../host/state-file.ts";
 import { readPveFile } from "../../pve/files/pve-files.ts";
-import { shownName } from "../../storage/volume-names.ts";
+import { shownName } from "../../storage-tools/volume-names.ts";
 import { openState } from "./access.ts";
 import { FAILOVERS_FILE, FAILOVERS_STATE, type FailoverFile } from "./failover-format.ts";
 import {

@@ -4,7 +4,7 @@ import { z } from "zod";
 import { line } from "../../host/json.ts";
 import type { StateFile } from "../../host/state-file.ts";
 import { nodeName } from "../../pve/membership.ts";
-import { SAVED_PREFIX } from "../../storage/volume-names.ts";
+import { SAVED_PREFIX } from "../../storage-tools/volume-names.ts";
 import {
   closeFailover,
   dueStart,

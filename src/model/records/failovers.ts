@@ -8,7 +8,7 @@ import { counted, timeStamp, utcTime } from "../../format.ts";
 import { otherPoolsOf, thinPoolsOf } from "../../pve/guests/storage.ts";
 import type { ClusterConfig } from "../../pve/nodes.ts";
 import { hasThinJob, jobsOf } from "../../pve/replication/jobs.ts";
-import { withoutThin } from "../../storage/volume-names.ts";
+import { withoutThin } from "../../storage-tools/volume-names.ts";
 
 export type FailoverRecord = Failover | SavedData;
 export type OutageRecord = Failover | UnreplicatedData;

@@ -8,7 +8,7 @@ import { readState, type StateFile, usableState } from "../../host/state-file.ts
 import { unix } from "../../host/unix-text.ts";
 import { parseSections } from "../../pve/files/section-file.ts";
 import { jobsOf } from "../../pve/replication/jobs.ts";
-import { LIST_POOLS } from "../../storage/command.ts";
+import { LIST_POOLS } from "../../storage-tools/command.ts";
 import {
   COMPARE_UNIT,
   COPY_ERRORS_FILE,

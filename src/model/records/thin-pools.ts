@@ -12,9 +12,9 @@ const poolJson = z.object({
   metadataPercent: z.number().optional(),
   /** The share of the pool that deleting all restore points and unfinished transfers would free, if it was measured. */
   historyPercent: z.number().optional(),
-  /** The owner's thin_pool_autoextend_threshold, if it is below 100 (src/storage/thin/thresholds.ts). */
+  /** The owner's thin_pool_autoextend_threshold, if it is below 100 (src/storage-tools/lvm/thresholds.ts). */
   threshold: z.object({ percent: z.number(), profile: line.optional() }).optional(),
-  /** How far its counters are (src/storage/thin/counters.ts), once that is worth a warning. */
+  /** How far its counters are (src/storage-tools/lvm/counters.ts), once that is worth a warning. */
   snapshotCount: z.number().optional(),
   /** What has outlasted an attempt to repair it. */
   faults: z.array(z.object({ id: line, what: line, fix: line })),

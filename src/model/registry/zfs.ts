@@ -1,4 +1,9 @@
-import { MOUNTED_PREFIX, RESTORING_PREFIX, SAVED_PREFIX, TEST_INFIX } from "../../storage/volume-names.ts";
+import {
+  MOUNTED_PREFIX,
+  RESTORING_PREFIX,
+  SAVED_PREFIX,
+  TEST_INFIX,
+} from "../../storage-tools/volume-names.ts";
 import {
   BARRIER_PREFIX,
   CLONE_PROPERTY,
@@ -8,7 +13,7 @@ import {
   POINT_PREFIX,
   SYNC_PREFIX,
   TWIN_PREFIX,
-} from "../../storage/zfs/names.ts";
+} from "../../storage-tools/zfs/names.ts";
 import type { Installed } from "./installed.ts";
 
 /** Our hold tag, user property, snapshots and datasets. test/static/zfs-names.test.ts finds undeclared names. */

@@ -11,10 +11,10 @@ import { editSections, parseSections, putSections, setting } from "../../pve/fil
 import { editPveFile } from "../../pve/files/write.ts";
 import { extendedTo, zfsPoolOf } from "../../pve/guests/storage.ts";
 import { thinPoolIn } from "../../pve/guests/storage-on-node.ts";
-import { createDataset, createPool, whyNoPool } from "../../storage/new-pool.ts";
-import { findLv, listThin, lvPath } from "../../storage/thin/list.ts";
-import { removeEmptyPool } from "../../storage/thin/lvm.ts";
-import { poolOf } from "../../storage/volume-names.ts";
+import { findLv, listThin, lvPath } from "../../storage-tools/lvm/list.ts";
+import { removeEmptyPool } from "../../storage-tools/lvm/lvm.ts";
+import { createDataset, createPool, whyNoPool } from "../../storage-tools/new-pool.ts";
+import { poolOf } from "../../storage-tools/volume-names.ts";
 import type { Cluster } from "../cluster.ts";
 import { CLUSTER_FILES } from "../guests/cluster-facts.ts";
 import type { Conversion } from "../protection-plan/zfs-advice.ts";

@@ -1,7 +1,7 @@
 /** The one table of fill levels, for ZFS and LVM-thin. docs/howto/space.md explains each of them to the owner. */
 
 import type { FileSystem } from "../../host/free-space.ts";
-import { SNAPSHOT_BYTES } from "../../storage/pool.ts";
+import { SNAPSHOT_BYTES } from "../../storage-tools/pool.ts";
 
 /** The used shares of a pool. */
 export const LIMITS = {

@@ -3,8 +3,8 @@
 import { dirname } from "node:path/posix";
 import { UserError } from "../../errors.ts";
 import { size } from "../../format.ts";
-import type { PoolSpace, Usages } from "../../storage/pool.ts";
-import { isThin, poolOf, shownName } from "../../storage/volume-names.ts";
+import type { PoolSpace, Usages } from "../../storage-tools/pool.ts";
+import { isThin, poolOf, shownName } from "../../storage-tools/volume-names.ts";
 import { type Capacity, fillOf, roomBefore } from "../space/limits.ts";
 
 /** The additional space that a dataset is going to take. */

@@ -5,7 +5,7 @@
 
 import { clock } from "../../host/clock.ts";
 import type { Host } from "../../host/host.ts";
-import { paced } from "../../storage/pipe.ts";
+import { paced } from "../../storage-tools/pipe.ts";
 import type { SpaceClaim, Ticket } from "../records/tickets.ts";
 import { assertNotMoved } from "../sites/moved.ts";
 import { Board } from "./board.ts";

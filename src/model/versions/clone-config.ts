@@ -8,7 +8,7 @@ import type { GuestSetup } from "../../pve/guests/guest.ts";
 import { isContained } from "../../pve/guests/host-settings.ts";
 import { withoutUid } from "../../pve/guests/uid.ts";
 import { keyIs } from "../../pve/traits/config-keys.ts";
-import { guestOfDisk, isCloudInitName, TEST_INFIX } from "../../storage/volume-names.ts";
+import { guestOfDisk, isCloudInitName, TEST_INFIX } from "../../storage-tools/volume-names.ts";
 import { isTestVmid } from "../records/scheduled-tests.ts";
 
 const TAG = "tailmox-rehearsal";

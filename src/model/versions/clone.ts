@@ -8,7 +8,7 @@ import type { GuestId } from "../../pve/guests/guest.ts";
 import { datasetIn, volumeName } from "../../pve/guests/storage.ts";
 import { volidOn } from "../../pve/guests/storage-on-node.ts";
 import type { ClusterConfig, PveNode } from "../../pve/nodes.ts";
-import { isFileSystem, shownName } from "../../storage/volume-names.ts";
+import { isFileSystem, shownName } from "../../storage-tools/volume-names.ts";
 import type { Cluster } from "../cluster.ts";
 import { driver } from "../disks/disks.ts";
 import type { Copy, MountedVolume } from "../disks/driver.ts";

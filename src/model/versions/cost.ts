@@ -5,7 +5,7 @@
 
 import { dirname } from "node:path/posix";
 import { reasonOf } from "../../errors.ts";
-import { isSaved } from "../../storage/volume-names.ts";
+import { isSaved } from "../../storage-tools/volume-names.ts";
 import type { Cluster } from "../cluster.ts";
 import { driver } from "../disks/disks.ts";
 import type { Copy, ListedVolume } from "../disks/driver.ts";

@@ -3,8 +3,8 @@
 import { dirname } from "node:path/posix";
 import { UserError } from "../../errors.ts";
 import { counted, size, utcTime } from "../../format.ts";
-import { type PoolSpace, SNAPSHOT_BYTES, type Usages } from "../../storage/pool.ts";
-import { isThin, poolOf } from "../../storage/volume-names.ts";
+import { type PoolSpace, SNAPSHOT_BYTES, type Usages } from "../../storage-tools/pool.ts";
+import { isThin, poolOf } from "../../storage-tools/volume-names.ts";
 import type { Cluster } from "../cluster.ts";
 import { driver } from "../disks/disks.ts";
 import { asPool } from "../disks/thin/holdings.ts";

@@ -14,7 +14,7 @@ import { configPath, type GuestSetup, readSetup } from "../../pve/guests/guest.t
 import { isSameGuest } from "../../pve/guests/identity.ts";
 import { settingsAt, snapshotsIn } from "../../pve/guests/snapshots.ts";
 import { datasetIn, isThinGuest, ownerOfVolume } from "../../pve/guests/storage.ts";
-import { guestOfDisk, isSaved, isThin } from "../../storage/volume-names.ts";
+import { guestOfDisk, isSaved, isThin } from "../../storage-tools/volume-names.ts";
 import type { Cluster } from "../cluster.ts";
 import { driver } from "../disks/disks.ts";
 import { type Copy, type DiskSnapshot, type ListedVolume, pointOf } from "../disks/driver.ts";

@@ -29,7 +29,7 @@ import { datasetIn, isShared, isThinGuest, storageOf } from "../../pve/guests/st
 import { withStoragesOf } from "../../pve/guests/storage-on-node.ts";
 import type { ClusterConfig, PveNode } from "../../pve/nodes.ts";
 import { hasThinJob } from "../../pve/replication/jobs.ts";
-import { isThin, withoutThin } from "../../storage/volume-names.ts";
+import { isThin, withoutThin } from "../../storage-tools/volume-names.ts";
 import { driver } from "../disks/disks.ts";
 import type { Volume } from "../disks/volume.ts";
 import type { Adjustment } from "../placement/assessment.ts";

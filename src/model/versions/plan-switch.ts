@@ -7,7 +7,7 @@ import { isImage, parseGuestConfig, systemDiskOf, volumesOf } from "../../pve/gu
 import type { GuestSetup } from "../../pve/guests/guest.ts";
 import { settingsAt } from "../../pve/guests/snapshots.ts";
 import { jobsOf } from "../../pve/replication/jobs.ts";
-import { guestOfDisk, isThin } from "../../storage/volume-names.ts";
+import { guestOfDisk, isThin } from "../../storage-tools/volume-names.ts";
 import type { Cluster } from "../cluster.ts";
 import { refusal } from "../disks/driver.ts";
 import { readFailovers } from "../records/failover-file.ts";

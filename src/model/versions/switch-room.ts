@@ -3,8 +3,8 @@
 import { dirname } from "node:path/posix";
 import { obstacleOf } from "../../errors.ts";
 import { size } from "../../format.ts";
-import { SNAPSHOT_BYTES } from "../../storage/pool.ts";
-import { isThin } from "../../storage/volume-names.ts";
+import { SNAPSHOT_BYTES } from "../../storage-tools/pool.ts";
+import { isThin } from "../../storage-tools/volume-names.ts";
 import type { Cluster } from "../cluster.ts";
 import { driver } from "../disks/disks.ts";
 import { refusal } from "../disks/driver.ts";

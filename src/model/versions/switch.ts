@@ -17,7 +17,7 @@ import { datasetIn, isThinGuest, otherPoolsOf } from "../../pve/guests/storage.t
 import { withStoragesOf } from "../../pve/guests/storage-on-node.ts";
 import type { ClusterConfig, PveNode } from "../../pve/nodes.ts";
 import { syncNode } from "../../pve/publish-address.ts";
-import { isThin } from "../../storage/volume-names.ts";
+import { isThin } from "../../storage-tools/volume-names.ts";
 import type { Cluster } from "../cluster.ts";
 import { driver } from "../disks/disks.ts";
 import { hasIndependentSnapshots, savedName } from "../disks/names.ts";

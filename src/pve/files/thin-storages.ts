@@ -9,7 +9,7 @@
  */
 
 import type { Reader } from "../../host/host.ts";
-import { THIN_PREFIX } from "../../storage/volume-names.ts";
+import { THIN_PREFIX } from "../../storage-tools/volume-names.ts";
 import { isOn, listOf, parseSections, type Section, setting } from "./section-file.ts";
 
 export const ALIASES_FILE = "/etc/pve/tailmox-thin-storages.cfg";

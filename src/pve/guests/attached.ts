@@ -1,7 +1,7 @@
 import { basename } from "node:path/posix";
 import { unix } from "../../host/unix-text.ts";
-import { storageFailure } from "../../storage/command.ts";
-import { DISK_PREFIX } from "../../storage/volume-names.ts";
+import { storageFailure } from "../../storage-tools/command.ts";
+import { DISK_PREFIX } from "../../storage-tools/volume-names.ts";
 import { setting } from "../files/section-file.ts";
 import type { ClusterConfig } from "../nodes.ts";
 import { datasetOf, storageOf, volumeName } from "./storage.ts";

@@ -1,6 +1,6 @@
 import { dirname } from "node:path/posix";
 import type { Reader } from "../../host/host.ts";
-import { isThin } from "../../storage/volume-names.ts";
+import { isThin } from "../../storage-tools/volume-names.ts";
 import type { Section } from "../files/section-file.ts";
 import { isNamesake } from "../files/thin-storages.ts";
 import { HA_RESOURCES, requestedState } from "../ha/resources.ts";

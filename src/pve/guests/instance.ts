@@ -3,7 +3,7 @@
 import type { Change } from "../../host/gate.ts";
 import type { Host } from "../../host/host.ts";
 import type { RunResult } from "../../host/run.ts";
-import { storageFailure } from "../../storage/command.ts";
+import { storageFailure } from "../../storage-tools/command.ts";
 import STOP_INSTANCE from "./stop-instance.sh" with { type: "text" };
 
 /** Stops a guest that Proxmox cannot stop, and returns whether it was running. For the owner's guests, see src/guests/failover/instances.ts. */

@@ -2,7 +2,7 @@ import { dirname } from "node:path/posix";
 import { bytesOf } from "../../host/bytes.ts";
 import type { Argv, Host, Reader } from "../../host/host.ts";
 import { transientArgv } from "../../host/transient.ts";
-import { thinFailure } from "../../storage/thin/programs.ts";
+import { thinFailure } from "../../storage-tools/lvm/programs.ts";
 import { mayFreeze } from "./agent.ts";
 import { volumesOf } from "./config.ts";
 import { usesFuse } from "./fuse.ts";

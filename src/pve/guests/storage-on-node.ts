@@ -1,7 +1,7 @@
 /** Which LVM-thin storage has a volume on a given node. thin-storages.ts explains the aliases. */
 
-import type { LvName } from "../../storage/thin/list.ts";
-import { THIN_PREFIX } from "../../storage/volume-names.ts";
+import type { LvName } from "../../storage-tools/lvm/list.ts";
+import { THIN_PREFIX } from "../../storage-tools/volume-names.ts";
 import { isOn, type Section, setting } from "../files/section-file.ts";
 import {
   type Alias,

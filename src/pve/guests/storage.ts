@@ -3,7 +3,7 @@
 import { z } from "zod";
 import { reasonOf } from "../../errors.ts";
 import type { Reader } from "../../host/host.ts";
-import { guestOfDisk, isThin, THIN_PREFIX } from "../../storage/volume-names.ts";
+import { guestOfDisk, isThin, THIN_PREFIX } from "../../storage-tools/volume-names.ts";
 import { pveshGet } from "../ask.ts";
 import { isOn, listOf, type Section, setting, withSetting } from "../files/section-file.ts";
 import { isThinStorage, thinNameOf } from "../files/thin-storages.ts";

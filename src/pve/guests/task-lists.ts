@@ -2,7 +2,7 @@
 
 import type { Reader } from "../../host/host.ts";
 import { unix } from "../../host/unix-text.ts";
-import { storageFailure } from "../../storage/command.ts";
+import { storageFailure } from "../../storage-tools/command.ts";
 
 /** Times are in seconds since 1970, by the clock of the task's node. */
 export interface ListedTask {

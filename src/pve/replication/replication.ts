@@ -5,7 +5,7 @@ import type { Argv, Host, Reader, Writer } from "../../host/host.ts";
 import { parseJson } from "../../host/json.ts";
 import { readJsonEntry } from "../../host/json-entry.ts";
 import { type RunResult, waitFor } from "../../host/run.ts";
-import { changeStorage, storageFailure, ZFS_MS } from "../../storage/command.ts";
+import { changeStorage, storageFailure, ZFS_MS } from "../../storage-tools/command.ts";
 import { PROXMOX_MS } from "../ask.ts";
 import { THIN_JOBS_FILE, ZFS_JOBS_FILE } from "../files/job-files.ts";
 import { readPveFile } from "../files/pve-files.ts";

@@ -5,7 +5,7 @@ import type { Reader } from "../../host/host.ts";
 import { line, parseJson } from "../../host/json.ts";
 import { identify } from "../../host/process-id.ts";
 import { rememberLast } from "../../host/remember-last.ts";
-import { OUT_OF_SPACE } from "../../storage/pool.ts";
+import { OUT_OF_SPACE } from "../../storage-tools/pool.ts";
 import { parseSections, type Section } from "../files/section-file.ts";
 import { isSameReplica, jobsOf, parseJob, type ReplicaId, type ReplicationJob } from "./jobs.ts";
 import { graceMs, longestPauseMs } from "./schedule.ts";

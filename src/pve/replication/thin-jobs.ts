@@ -11,7 +11,7 @@ import { PROGRAM } from "../../host/programs.ts";
 import { waitFor } from "../../host/run.ts";
 import { runTransient } from "../../host/transient.ts";
 import { stopUnit } from "../../host/unit.ts";
-import { storageFailure } from "../../storage/command.ts";
+import { storageFailure } from "../../storage-tools/command.ts";
 import { THIN_JOBS_FILE } from "../files/job-files.ts";
 import { parseSections, putSections, type Section, setting } from "../files/section-file.ts";
 import { editPveFile } from "../files/write.ts";

@@ -5,7 +5,7 @@ import { SETTINGS_STATE } from "../../../src/model/records/settings.ts";
 import { readOpenSwitches } from "../../../src/model/records/switches.ts";
 import { readAllVersions, readVersions } from "../../../src/model/versions/list.ts";
 import type { Version } from "../../../src/model/versions/version.ts";
-import { isThin } from "../../../src/storage/volume-names.ts";
+import { isThin } from "../../../src/storage-tools/volume-names.ts";
 import { findArchive } from "../archives.ts";
 import type { Simulator, Work } from "../simulator.ts";
 import { GROUP } from "../thin-pools.ts";

@@ -17,7 +17,7 @@ import { isBackingUp } from "./archive-jobs.ts";
 import type { End } from "./thin-streams.ts";
 
 /*
- * The scripts of src/storage/archives/, whose own test runs the real rsync. It sends the writes that the basis lacks, or
+ * The scripts of src/storage-tools/rsync/, whose own test runs the real rsync. It sends the writes that the basis lacks, or
  * everything if the archive is compressed with zstd.
  */
 

@@ -21,7 +21,7 @@ import {
 } from "../thin-pools.ts";
 import { bytesIn, type Call, Exit, type Program, type SimNode } from "../world.ts";
 
-/* LVM's commands, and the scripts in src/storage/thin/ that run them. Source: docs/dev/facts/lvm-thin.md. */
+/* LVM's commands, and the scripts in src/storage-tools/lvm/ that run them. Source: docs/dev/facts/lvm-thin.md. */
 
 const COMMAND_MS = 100;
 

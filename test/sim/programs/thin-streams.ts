@@ -7,7 +7,7 @@ import { bytesIn, Exit, HOLE, type Process, type Program, type SimNode } from ".
 import { slowLinks } from "./zfs-streams.ts";
 
 /*
- * What src/storage/thin/scripts/volumes.pl does. Each write is one block, and a stream names the blocks that differ, so it
+ * What src/storage-tools/lvm/scripts/volumes.pl does. Each write is one block, and a stream names the blocks that differ, so it
  * gives wrong data on a wrong base. It has two parts with a checkpoint between them, where it can break off. On a
  * limited uplink, each block is a part.
  */

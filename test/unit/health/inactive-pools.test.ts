@@ -2,7 +2,7 @@
 
 import { expect } from "bun:test";
 import { diagnoseCluster, repairCluster } from "../../../src/health/doctor.ts";
-import { finishActivation } from "../../../src/storage/thin/inactive.ts";
+import { finishActivation } from "../../../src/storage-tools/lvm/inactive.ts";
 import type { Simulator } from "../../sim/simulator.ts";
 import { addThinPool, thinPoolOn } from "../../sim/thin-pools.ts";
 import type { ThinPool } from "../../sim/world.ts";

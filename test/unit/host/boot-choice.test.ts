@@ -1,5 +1,5 @@
 import { expect, test } from "bun:test";
-import { thinObstacles } from "../../../src/storage/thin/support.ts";
+import { thinObstacles } from "../../../src/storage-tools/lvm/support.ts";
 import { readOffloadFault } from "../../../src/tailnet/cli/offload.ts";
 import { runAdvice } from "../../sim/advice.ts";
 import { DPKG_STATUS, NEXT_PIN, PIN } from "../../sim/programs/upgrade.ts";

@@ -58,7 +58,7 @@ test("an archive is the owner's unless its log shows the hook, or a retention of
   const files = Object.fromEntries(
     logs.map((text, day) => [`dump/vzdump-${day}.log`, `2026-01-06 01:30:02 INFO: ${text}`]),
   );
-  const { stdout } = runScript("storage/archives/list-archives.sh", ["dump"], { files });
+  const { stdout } = runScript("storage-tools/rsync/list-archives.sh", ["dump"], { files });
   expect(stdout.match(/^dump.*/gm)?.sort()).toEqual(["dump/vzdump-2.log", "dump/vzdump-3.log"]);
 });
 
@@ -67,7 +67,7 @@ test.each(["tar", "tar.gz"])(
   (kind) => {
     const path = `dump/${BASE}.${kind}`;
     const check = (sync: string) =>
-      runScript("storage/archives/check-archive.sh", [path], {
+      runScript("storage-tools/rsync/check-archive.sh", [path], {
         programs: { sync, stat: "", gzip: "", wc: "" },
       });
     const { status, calls } = check("");
@@ -112,7 +112,7 @@ test("without the volume, a file is in the place of the archives' directory, whi
   const under = Object.entries(mount().files).filter(([name]) => name.startsWith(PATH));
   expect(under.map(([name]) => name).sort()).toEqual([`${PATH}/dump`, `${PATH}/not-mounted`]);
   const files = { ...Object.fromEntries(under), "var/run/vzdump.lock": "", "etc/fstab": FSTAB };
-  expect(runScript("storage/archives/list-archives.sh", [`/${PATH}/dump`], { files }).status).toBe(1);
+  expect(runScript("storage-tools/rsync/list-archives.sh", [`/${PATH}/dump`], { files }).status).toBe(1);
   const { status, calls } = mount({ blkid: "", lvchange: `mkdir -p /dev/pve; echo >"$3"` }, files);
   expect([status, calls.map((call) => call.split(" ")[0]).join(" ")]).toEqual([
     0,

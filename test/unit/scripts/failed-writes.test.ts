@@ -2,8 +2,8 @@
 
 import { expect, test } from "bun:test";
 import { run } from "../../../src/host/run.ts";
-import { RUN_LVM, THIN_BLOCKS } from "../../../src/storage/thin/programs.ts";
-import { FilePool } from "../storage/thin/file-pool.ts";
+import { RUN_LVM, THIN_BLOCKS } from "../../../src/storage-tools/lvm/programs.ts";
+import { FilePool } from "../storage-tools/lvm/file-pool.ts";
 import { runScript } from "./sandbox.ts";
 
 const FULL = "No space left on device";

@@ -3,7 +3,7 @@
 import { expect, test } from "bun:test";
 import { BACKUPS } from "../../../src/host/host.ts";
 import { TRIAL_STATE } from "../../../src/model/records/upgrade.ts";
-import { thinObstacles } from "../../../src/storage/thin/support.ts";
+import { thinObstacles } from "../../../src/storage-tools/lvm/support.ts";
 import { asInstalled, enabledComponents, giveSources } from "../../sim/programs/repositories.ts";
 import { kernelOf, NEXT_PIN, offerKernel, PENDING, PIN } from "../../sim/programs/upgrade.ts";
 import { type Simulator, simulate } from "../../sim/simulator.ts";

@@ -1,8 +1,8 @@
 /* The simulated LVM-thin refuses what the real one refuses, and does not hide a wrong transfer. */
 
 import { expect, test } from "bun:test";
-import { listThin } from "../../../src/storage/thin/list.ts";
-import { transferLv } from "../../../src/storage/thin/transfer.ts";
+import { listThin } from "../../../src/storage-tools/lvm/list.ts";
+import { transferLv } from "../../../src/storage-tools/lvm/transfer.ts";
 import { WRITE_BYTES } from "../../sim/pool-space.ts";
 import { type Simulator, simulate } from "../../sim/simulator.ts";
 import { addThinStorage, createLv, fillThinPool, lvOn, lvsOn, thinPoolOn } from "../../sim/thin-pools.ts";

@@ -31,7 +31,7 @@ import {
 import { isSet } from "../../../pve/guests/config.ts";
 import { type GuestSetup, isMeantToRun, readSetups } from "../../../pve/guests/guest.ts";
 import { type ClusterConfig, ownerOf } from "../../../pve/nodes.ts";
-import { isThin } from "../../../storage/volume-names.ts";
+import { isThin } from "../../../storage-tools/volume-names.ts";
 import { formatBackup } from "../../from-backup/restore-plan.ts";
 import { formatTakeover, haObstacle, isGivenUp } from "./frozen.ts";
 import { findMovedGuests, findStuckGuests, possibleOrigins } from "./moved.ts";

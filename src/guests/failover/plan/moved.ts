@@ -11,7 +11,7 @@ import { listRunning } from "../../../pve/membership.ts";
 import type { ClusterConfig } from "../../../pve/nodes.ts";
 import { findJob, hasThinJob, jobsOf, type ReplicationJob } from "../../../pve/replication/jobs.ts";
 import { REPLICATION_STATE, untriedJobs } from "../../../pve/replication/state.ts";
-import { isThin, withoutThin } from "../../../storage/volume-names.ts";
+import { isThin, withoutThin } from "../../../storage-tools/volume-names.ts";
 
 interface Moved {
   readonly guest: GuestSetup;

@@ -6,7 +6,7 @@ import { nameOnTarget } from "../../../model/disks/names.ts";
 import { RESTORE_POINTS } from "../../../model/settings/keys.ts";
 import { type Capacity, percentOf, roomBefore } from "../../../model/space/limits.ts";
 import { capacityAfter, poolTitle, snapshotNeeds } from "../../../model/storages/space.ts";
-import { poolOf } from "../../../storage/volume-names.ts";
+import { poolOf } from "../../../storage-tools/volume-names.ts";
 import { type PlannedSync, targetNeeds } from "../plan.ts";
 import type { ClusterView } from "./survey.ts";
 

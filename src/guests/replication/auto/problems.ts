@@ -10,7 +10,7 @@ import { NO_REPLICA_TAG } from "../../../model/replicas/remembered.ts";
 import { AUTO_REPLICATE, BACKUP_COPIES, REPLICATE_THIN } from "../../../model/settings/keys.ts";
 import { isSameSite, siteOf } from "../../../model/sites/sites.ts";
 import { systemDiskOf } from "../../../pve/guests/config.ts";
-import { isThin } from "../../../storage/volume-names.ts";
+import { isThin } from "../../../storage-tools/volume-names.ts";
 import { unfrozenSyncs } from "./fuse.ts";
 import { HarmfulFreeze, isWanted, type Placement } from "./place.ts";
 import { type ClusterView, isRestorable, type Survey, type Surveyed } from "./survey.ts";

@@ -31,7 +31,7 @@ import { isAvailableOn } from "../../../pve/guests/storage.ts";
 import { HA_RESOURCES, requestedState } from "../../../pve/ha/resources.ts";
 import type { ClusterConfig, PveNode } from "../../../pve/nodes.ts";
 import { jobsOf, type ReplicationJob } from "../../../pve/replication/jobs.ts";
-import { isThin } from "../../../storage/volume-names.ts";
+import { isThin } from "../../../storage-tools/volume-names.ts";
 import { withLeftOut } from "../left-out.ts";
 import { readQueue } from "../queue.ts";
 

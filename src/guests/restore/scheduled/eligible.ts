@@ -8,7 +8,7 @@ import { type GuestSnapshot, NO_POINTS_TAG } from "../../../pve/guests/snapshots
 import { ownerOfVolume } from "../../../pve/guests/storage.ts";
 import type { ClusterConfig } from "../../../pve/nodes.ts";
 import { jobsOf } from "../../../pve/replication/jobs.ts";
-import { isThin } from "../../../storage/volume-names.ts";
+import { isThin } from "../../../storage-tools/volume-names.ts";
 
 /** The spare guests of restores from backups and the clones of test failovers usually have the VMIDs from here on. */
 const FIRST_TEMPORARY_VMID = 999_998_000;

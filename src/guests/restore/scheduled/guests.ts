@@ -26,7 +26,7 @@ import { datasetIn, thinPoolsOf } from "../../../pve/guests/storage.ts";
 import type { ClusterConfig } from "../../../pve/nodes.ts";
 import { hasThinJob, jobsOf } from "../../../pve/replication/jobs.ts";
 import { readThinStates } from "../../../pve/replication/thin-state.ts";
-import { guestOfDisk, isThin, withoutThin } from "../../../storage/volume-names.ts";
+import { guestOfDisk, isThin, withoutThin } from "../../../storage-tools/volume-names.ts";
 import { type Circumstances, circumstancesOf, systemVolume, wantsPoints, whyNoPoints } from "./eligible.ts";
 import { isDue } from "./retention.ts";
 

@@ -11,8 +11,8 @@ import { poolTitle, snapshotNeeds } from "../../../model/storages/space.ts";
 import type { GuestSetup } from "../../../pve/guests/guest.ts";
 import { jobsOf } from "../../../pve/replication/jobs.ts";
 import { REPLICATION_S } from "../../../pve/replication/replication.ts";
-import type { PoolSpace } from "../../../storage/pool.ts";
-import { isThin } from "../../../storage/volume-names.ts";
+import type { PoolSpace } from "../../../storage-tools/pool.ts";
+import { isThin } from "../../../storage-tools/volume-names.ts";
 
 export const BACKUP_RUNS = "a backup is running";
 export const IS_BUSY = "it is being replicated or migrated";

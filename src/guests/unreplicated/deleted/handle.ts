@@ -46,7 +46,7 @@ import {
 import { isUnderWay, type ListedTask, REPLACING, readListedTasks } from "../../../pve/guests/task-lists.ts";
 import type { ClusterConfig, PveNode } from "../../../pve/nodes.ts";
 import { findJob } from "../../../pve/replication/jobs.ts";
-import { isCloudInitName, isThin, withoutThin } from "../../../storage/volume-names.ts";
+import { isCloudInitName, isThin, withoutThin } from "../../../storage-tools/volume-names.ts";
 import { type Pending, waiting } from "../reconcile.ts";
 import { dropCopy, listCopies } from "./copies.ts";
 import { hasOwnChanges, wasRestored } from "./restored.ts";

@@ -1,8 +1,8 @@
 /** Chooses what a transfer builds on. Any choice gives a correct copy, and a good one gives a small transfer. */
 
 import { unix } from "../../../host/unix-text.ts";
-import type { Lv } from "../../../storage/thin/list.ts";
-import { isSaved, parseVolume, vmidIn } from "../../../storage/volume-names.ts";
+import type { Lv } from "../../../storage-tools/lvm/list.ts";
+import { isSaved, parseVolume, vmidIn } from "../../../storage-tools/volume-names.ts";
 import {
   DAMAGED_TAG,
   identityOf,

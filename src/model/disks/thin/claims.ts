@@ -2,8 +2,8 @@
 
 import type { Host } from "../../../host/host.ts";
 import type { PveNode } from "../../../pve/nodes.ts";
-import { freedBy } from "../../../storage/thin/freed.ts";
-import { findLv, type LvName, lvPath } from "../../../storage/thin/list.ts";
+import { freedBy } from "../../../storage-tools/lvm/freed.ts";
+import { findLv, type LvName, lvPath } from "../../../storage-tools/lvm/list.ts";
 import type { SpaceClaim } from "../../records/tickets.ts";
 import type { SpaceNeed } from "../../storages/space.ts";
 import { Board } from "../../transfers/board.ts";

@@ -4,8 +4,8 @@ import { basename, dirname } from "node:path/posix";
 import { UserError } from "../../../errors.ts";
 import type { Host } from "../../../host/host.ts";
 import type { PveNode } from "../../../pve/nodes.ts";
-import { unblockPoolsOf } from "../../../storage/thin/health.ts";
-import { type Lv, lvPath } from "../../../storage/thin/list.ts";
+import { unblockPoolsOf } from "../../../storage-tools/lvm/health.ts";
+import { type Lv, lvPath } from "../../../storage-tools/lvm/list.ts";
 import {
   clearMmp,
   createLv,
@@ -15,16 +15,16 @@ import {
   snapshotLvs,
   tagLv,
   unsealLv,
-} from "../../../storage/thin/lvm.ts";
-import { thinFailure } from "../../../storage/thin/programs.ts";
-import { describeHolders, showUsers } from "../../../storage/thin/status.ts";
+} from "../../../storage-tools/lvm/lvm.ts";
+import { thinFailure } from "../../../storage-tools/lvm/programs.ts";
+import { describeHolders, showUsers } from "../../../storage-tools/lvm/status.ts";
 import {
   guestOfDisk,
   isSaved,
   MOUNTED_PREFIX,
   parseVolume,
   shownName,
-} from "../../../storage/volume-names.ts";
+} from "../../../storage-tools/volume-names.ts";
 import type { Cluster } from "../../cluster.ts";
 import { type Copy, type DiskSnapshot, type MountedVolume, refusal } from "../driver.ts";
 import { describeUnmounted, folderOf, mountDisk, whyUnmountable } from "../mounts.ts";

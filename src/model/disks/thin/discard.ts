@@ -2,10 +2,10 @@
 
 import { onlineNames } from "../../../pve/membership.ts";
 import type { PveNode } from "../../../pve/nodes.ts";
-import { freedBy } from "../../../storage/thin/freed.ts";
-import type { Lv } from "../../../storage/thin/list.ts";
-import { removeLvs, snapshotLvs } from "../../../storage/thin/lvm.ts";
-import { isThin, RESTORING_PREFIX, shownName } from "../../../storage/volume-names.ts";
+import { freedBy } from "../../../storage-tools/lvm/freed.ts";
+import type { Lv } from "../../../storage-tools/lvm/list.ts";
+import { removeLvs, snapshotLvs } from "../../../storage-tools/lvm/lvm.ts";
+import { isThin, RESTORING_PREFIX, shownName } from "../../../storage-tools/volume-names.ts";
 import type { Cluster } from "../../cluster.ts";
 import { readFailovers } from "../../records/failover-file.ts";
 import { nameOf } from "../../records/failovers.ts";

@@ -1,7 +1,7 @@
 import { dirname } from "node:path/posix";
 import type { Reader } from "../../../host/host.ts";
-import type { PoolSpace } from "../../../storage/pool.ts";
-import { guestOfDisk, parseVolume } from "../../../storage/volume-names.ts";
+import type { PoolSpace } from "../../../storage-tools/pool.ts";
+import { guestOfDisk, parseVolume } from "../../../storage-tools/volume-names.ts";
 import type { Driver } from "../driver.ts";
 import type { ComparableVolume } from "../volume.ts";
 import {

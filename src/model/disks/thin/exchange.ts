@@ -12,9 +12,9 @@ import { type GuestConfig, parseGuestConfig } from "../../../pve/guests/config.t
 import { sameSnapshotIn } from "../../../pve/guests/merge-snapshots.ts";
 import { datasetIn } from "../../../pve/guests/storage.ts";
 import type { PveNode } from "../../../pve/nodes.ts";
-import type { Lv } from "../../../storage/thin/list.ts";
-import { clearMmp, renameLv, snapshotLvs, tagLv, unsealLv } from "../../../storage/thin/lvm.ts";
-import { shownName } from "../../../storage/volume-names.ts";
+import type { Lv } from "../../../storage-tools/lvm/list.ts";
+import { clearMmp, renameLv, snapshotLvs, tagLv, unsealLv } from "../../../storage-tools/lvm/lvm.ts";
+import { shownName } from "../../../storage-tools/volume-names.ts";
 import type { Cluster } from "../../cluster.ts";
 import { readSavedConfig } from "../../records/saved-configs.ts";
 import { type DataSwitch, type DiskSwitch, switchFailure, unswitchedOf } from "../../records/switches.ts";

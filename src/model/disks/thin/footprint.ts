@@ -2,8 +2,14 @@
 
 import { findSetup } from "../../../pve/guests/guest.ts";
 import { findJob } from "../../../pve/replication/jobs.ts";
-import { type Lv, lvPath } from "../../../storage/thin/list.ts";
-import { guestOfDisk, isThin, parseVolume, SAVED_PREFIX, vmidIn } from "../../../storage/volume-names.ts";
+import { type Lv, lvPath } from "../../../storage-tools/lvm/list.ts";
+import {
+  guestOfDisk,
+  isThin,
+  parseVolume,
+  SAVED_PREFIX,
+  vmidIn,
+} from "../../../storage-tools/volume-names.ts";
 import { isOpen } from "../../records/failovers.ts";
 import { isSending } from "../../records/initial-syncs.ts";
 import {

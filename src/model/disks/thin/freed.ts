@@ -1,8 +1,8 @@
 /** Measures sets of volumes in all of a node's thin pools. */
 
 import type { Reader } from "../../../host/host.ts";
-import { freedBy } from "../../../storage/thin/freed.ts";
-import type { Lv } from "../../../storage/thin/list.ts";
+import { freedBy } from "../../../storage-tools/lvm/freed.ts";
+import type { Lv } from "../../../storage-tools/lvm/list.ts";
 import type { Driver } from "../driver.ts";
 import { mountedName, partsOf } from "./clones.ts";
 import { versionDisksIn } from "./inventory.ts";

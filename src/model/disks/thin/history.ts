@@ -10,7 +10,7 @@ import type { GuestSetup } from "../../../pve/guests/guest.ts";
 import { isSameGuest } from "../../../pve/guests/identity.ts";
 import { volumeName } from "../../../pve/guests/storage.ts";
 import { type ListedTask, REPLACING, readListedTasks } from "../../../pve/guests/task-lists.ts";
-import { isSaved } from "../../../storage/volume-names.ts";
+import { isSaved } from "../../../storage-tools/volume-names.ts";
 import { type ThinVersion, versionsIn } from "./layout.ts";
 import { lvOf, readStore, readVersionConfig, type Store, type StoredDisk, type StoredLv } from "./store.ts";
 import { areLinked } from "./volumes.ts";

@@ -6,10 +6,10 @@
 import { basename } from "node:path/posix";
 import { clock } from "../../../host/clock.ts";
 import type { Reader } from "../../../host/host.ts";
-import { freedBy } from "../../../storage/thin/freed.ts";
-import type { Lv, LvName, ThinListing, ThinPool } from "../../../storage/thin/list.ts";
-import { ofUsableMetadata } from "../../../storage/thin/thresholds.ts";
-import { guestOfDisk, TEST_INFIX, vmidIn } from "../../../storage/volume-names.ts";
+import { freedBy } from "../../../storage-tools/lvm/freed.ts";
+import type { Lv, LvName, ThinListing, ThinPool } from "../../../storage-tools/lvm/list.ts";
+import { ofUsableMetadata } from "../../../storage-tools/lvm/thresholds.ts";
+import { guestOfDisk, TEST_INFIX, vmidIn } from "../../../storage-tools/volume-names.ts";
 import { type Holding, inGuestOrder, type Pool } from "../../space/decide.ts";
 import { isLinked } from "./history.ts";
 import {

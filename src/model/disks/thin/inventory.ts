@@ -3,8 +3,8 @@
 import { basename, dirname } from "node:path/posix";
 import { readSetups } from "../../../pve/guests/guest.ts";
 import { hasThinJob } from "../../../pve/replication/jobs.ts";
-import type { Lv } from "../../../storage/thin/list.ts";
-import { isSaved, RESTORING_PREFIX } from "../../../storage/volume-names.ts";
+import type { Lv } from "../../../storage-tools/lvm/list.ts";
+import { isSaved, RESTORING_PREFIX } from "../../../storage-tools/volume-names.ts";
 import { nameOf } from "../../records/failovers.ts";
 import type { DataSwitch, DiskSwitch } from "../../records/switches.ts";
 import type { Copy, DiskSnapshot, Driver, Inventory, ListedVolume } from "../driver.ts";

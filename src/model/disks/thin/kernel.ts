@@ -1,5 +1,5 @@
 import { isThinStorage } from "../../../pve/files/thin-storages.ts";
-import { thinObstacles } from "../../../storage/thin/support.ts";
+import { thinObstacles } from "../../../storage-tools/lvm/support.ts";
 import type { Cluster } from "../../cluster.ts";
 
 /** Why the kernel of this node cannot replicate its guests. Only LVM-thin depends on the kernel. */

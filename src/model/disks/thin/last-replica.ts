@@ -10,8 +10,8 @@ import { because } from "../../../host/unattended.ts";
 import { parseGuestConfig } from "../../../pve/guests/config.ts";
 import { isSameGuest } from "../../../pve/guests/identity.ts";
 import { readListedTasks } from "../../../pve/guests/task-lists.ts";
-import { renameLv, snapshotLvs, tagLv } from "../../../storage/thin/lvm.ts";
-import { unsharedBytes } from "../../../storage/thin/transfer.ts";
+import { renameLv, snapshotLvs, tagLv } from "../../../storage-tools/lvm/lvm.ts";
+import { unsharedBytes } from "../../../storage-tools/lvm/transfer.ts";
 import { editFailovers, readFailovers, syncFailovers } from "../../records/failover-file.ts";
 import {
   type FailoverRecord,

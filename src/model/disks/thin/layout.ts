@@ -7,7 +7,7 @@
 import { basename, dirname } from "node:path/posix";
 import { z } from "zod";
 import { unix } from "../../../host/unix-text.ts";
-import { guestOfDisk } from "../../../storage/volume-names.ts";
+import { guestOfDisk } from "../../../storage-tools/volume-names.ts";
 
 export const VERSION_PREFIX = "tmx_";
 export const PARTIAL_PREFIX = "tmxpart_";

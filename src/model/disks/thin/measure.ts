@@ -4,7 +4,7 @@
  */
 
 import type { PveNode } from "../../../pve/nodes.ts";
-import { neededBytes, unmatchedBytes, unsharedBytes } from "../../../storage/thin/transfer.ts";
+import { neededBytes, unmatchedBytes, unsharedBytes } from "../../../storage-tools/lvm/transfer.ts";
 import { UNUSUAL_SHARE } from "../../space/churn.ts";
 import { type Basis, basesFor, diskOf } from "./basis.ts";
 import { partialName } from "./layout.ts";

@@ -1,8 +1,8 @@
 /** Measures for a plan what the next syncs to a node will take there. It reads each pool's metadata once for all guests. */
 
 import type { PveNode } from "../../../pve/nodes.ts";
-import { freedBy } from "../../../storage/thin/freed.ts";
-import type { Lv } from "../../../storage/thin/list.ts";
+import { freedBy } from "../../../storage-tools/lvm/freed.ts";
+import type { Lv } from "../../../storage-tools/lvm/list.ts";
 import { disksIn, isDamaged } from "./basis.ts";
 import { isAmong } from "./layout.ts";
 import { type Side, sideOf } from "./pair.ts";

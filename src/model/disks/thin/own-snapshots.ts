@@ -13,7 +13,7 @@ import { mergeSnapshots, sameSnapshotIn } from "../../../pve/guests/merge-snapsh
 import { datasetIn } from "../../../pve/guests/storage.ts";
 import { withStoragesOf } from "../../../pve/guests/storage-on-node.ts";
 import { syncNode } from "../../../pve/publish-address.ts";
-import { isThin } from "../../../storage/volume-names.ts";
+import { isThin } from "../../../storage-tools/volume-names.ts";
 import type { Cluster } from "../../cluster.ts";
 import { changeFailovers } from "../../records/failover-file.ts";
 import type { FailoverRecord } from "../../records/failovers.ts";

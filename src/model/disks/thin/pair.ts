@@ -2,7 +2,7 @@ import { readPveFile } from "../../../pve/files/pve-files.ts";
 import { configPath, type GuestSetup, readSetup, setupOf } from "../../../pve/guests/guest.ts";
 import type { ClusterConfig, PveNode } from "../../../pve/nodes.ts";
 import type { ReplicaId } from "../../../pve/replication/jobs.ts";
-import { isCloudInitName, isThin } from "../../../storage/volume-names.ts";
+import { isCloudInitName, isThin } from "../../../storage-tools/volume-names.ts";
 import type { Cluster } from "../../cluster.ts";
 import { replicatedVolumes } from "../names.ts";
 import { replicaIn, unfinishedIn, versionsIn } from "./layout.ts";

@@ -25,9 +25,9 @@ import {
 import type { PveNode } from "../../../pve/nodes.ts";
 import { syncNode } from "../../../pve/publish-address.ts";
 import type { ReplicaId } from "../../../pve/replication/jobs.ts";
-import { findLv, type Lv, listThin, lvPath } from "../../../storage/thin/list.ts";
-import { renameLv } from "../../../storage/thin/lvm.ts";
-import { guestOfDisk } from "../../../storage/volume-names.ts";
+import { findLv, type Lv, listThin, lvPath } from "../../../storage-tools/lvm/list.ts";
+import { renameLv } from "../../../storage-tools/lvm/lvm.ts";
+import { guestOfDisk } from "../../../storage-tools/volume-names.ts";
 import type { Cluster } from "../../cluster.ts";
 import { editSavedConfigs } from "../../records/saved-configs.ts";
 import { otherPoolsFor } from "../../storages/other-pool.ts";

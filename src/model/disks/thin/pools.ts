@@ -26,8 +26,14 @@ import { configPath } from "../../../pve/guests/guest.ts";
 import { ownerOfVolume, volumeName } from "../../../pve/guests/storage.ts";
 import { substituteFor, thinPoolIn, thinStoragesOn } from "../../../pve/guests/storage-on-node.ts";
 import { isNodeName, readNodeName } from "../../../pve/node.ts";
-import { findLv, type Lv, listThin, type ThinListing, type ThinPool } from "../../../storage/thin/list.ts";
-import { isThin, shownName, THIN_PREFIX } from "../../../storage/volume-names.ts";
+import {
+  findLv,
+  type Lv,
+  listThin,
+  type ThinListing,
+  type ThinPool,
+} from "../../../storage-tools/lvm/list.ts";
+import { isThin, shownName, THIN_PREFIX } from "../../../storage-tools/volume-names.ts";
 import type { Scope } from "../volume.ts";
 
 export interface ThinNode {

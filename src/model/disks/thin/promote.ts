@@ -21,10 +21,10 @@ import {
 import { type GuestSetup, readConfigFiles } from "../../../pve/guests/guest.ts";
 import { datasetIn } from "../../../pve/guests/storage.ts";
 import type { ClusterConfig, PveNode } from "../../../pve/nodes.ts";
-import { unblockPoolsOf } from "../../../storage/thin/health.ts";
-import type { Lv } from "../../../storage/thin/list.ts";
-import { clearMmp, removeLvs, renameLv, snapshotLvs } from "../../../storage/thin/lvm.ts";
-import { isThin, shownName } from "../../../storage/volume-names.ts";
+import { unblockPoolsOf } from "../../../storage-tools/lvm/health.ts";
+import type { Lv } from "../../../storage-tools/lvm/list.ts";
+import { clearMmp, removeLvs, renameLv, snapshotLvs } from "../../../storage-tools/lvm/lvm.ts";
+import { isThin, shownName } from "../../../storage-tools/volume-names.ts";
 import type { Cluster } from "../../cluster.ts";
 import { editFailovers, readFailovers } from "../../records/failover-file.ts";
 import { type FailoverRecord, freeTime, isOpen, nameOf } from "../../records/failovers.ts";

@@ -5,10 +5,15 @@ import type { Reader } from "../../../host/host.ts";
 import { versionThere } from "../../../host/program.ts";
 import { snapshotNames } from "../../../pve/guests/config.ts";
 import type { GuestSetup } from "../../../pve/guests/guest.ts";
-import { COUNT_LIMITS, countFrom, describeCount, renewalAdvice } from "../../../storage/thin/counters.ts";
-import { type LvName, lvPath } from "../../../storage/thin/list.ts";
-import { escaped, LONGEST_GROUP } from "../../../storage/thin/names.ts";
-import { thinObstacles } from "../../../storage/thin/support.ts";
+import {
+  COUNT_LIMITS,
+  countFrom,
+  describeCount,
+  renewalAdvice,
+} from "../../../storage-tools/lvm/counters.ts";
+import { type LvName, lvPath } from "../../../storage-tools/lvm/list.ts";
+import { escaped, LONGEST_GROUP } from "../../../storage-tools/lvm/names.ts";
+import { thinObstacles } from "../../../storage-tools/lvm/support.ts";
 import { FIRST_WITH_THIN, VERSION } from "../../../version.ts";
 import type { Cluster } from "../../cluster.ts";
 import { GIVE_UP_NOTE } from "../../parts/thin.ts";

@@ -9,8 +9,8 @@ import { parseGuestConfig, replaceVolumes, volumesOf } from "../../../pve/guests
 import type { GuestSetup } from "../../../pve/guests/guest.ts";
 import { datasetIn } from "../../../pve/guests/storage.ts";
 import type { PveNode } from "../../../pve/nodes.ts";
-import { renameLv } from "../../../storage/thin/lvm.ts";
-import { guestOfDisk, shownName } from "../../../storage/volume-names.ts";
+import { renameLv } from "../../../storage-tools/lvm/lvm.ts";
+import { guestOfDisk, shownName } from "../../../storage-tools/volume-names.ts";
 import { versionName } from "./layout.ts";
 import type { ThinNode } from "./pools.ts";
 import type { StoredVersion } from "./store.ts";

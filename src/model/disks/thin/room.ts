@@ -8,9 +8,9 @@ import { waitFor } from "../../../host/run.ts";
 import { usableState } from "../../../host/state-file.ts";
 import { routinely } from "../../../host/unattended.ts";
 import type { Section } from "../../../pve/files/section-file.ts";
-import { findLv, type Lv, listThin, lvPath, type ThinPool } from "../../../storage/thin/list.ts";
-import { THRESHOLD_SETTING, type Threshold, thresholdAdvice } from "../../../storage/thin/thresholds.ts";
-import { THIN_PREFIX } from "../../../storage/volume-names.ts";
+import { findLv, type Lv, listThin, lvPath, type ThinPool } from "../../../storage-tools/lvm/list.ts";
+import { THRESHOLD_SETTING, type Threshold, thresholdAdvice } from "../../../storage-tools/lvm/thresholds.ts";
+import { THIN_PREFIX } from "../../../storage-tools/volume-names.ts";
 import { THIN_POOLS_STATE } from "../../records/thin-pools.ts";
 import {
   type Claim,

@@ -12,7 +12,7 @@ import { readOwner } from "../../../pve/files/pve-files.ts";
 import { volumeName } from "../../../pve/guests/storage.ts";
 import type { PveNode } from "../../../pve/nodes.ts";
 import type { ReplicaId } from "../../../pve/replication/jobs.ts";
-import { isThin } from "../../../storage/volume-names.ts";
+import { isThin } from "../../../storage-tools/volume-names.ts";
 import type { Cluster } from "../../cluster.ts";
 import { startComparison } from "../../protection/protection.ts";
 import { readFailovers, readOpenFailovers } from "../../records/failover-file.ts";

@@ -2,11 +2,11 @@
 
 import { UserError } from "../../../errors.ts";
 import type { Host } from "../../../host/host.ts";
-import { type Lv, lvPath } from "../../../storage/thin/list.ts";
-import { renameLv, tagLv } from "../../../storage/thin/lvm.ts";
-import { describeHolders, showUsers } from "../../../storage/thin/status.ts";
-import { unsharedBytes } from "../../../storage/thin/transfer.ts";
-import { SAVED_PREFIX } from "../../../storage/volume-names.ts";
+import { type Lv, lvPath } from "../../../storage-tools/lvm/list.ts";
+import { renameLv, tagLv } from "../../../storage-tools/lvm/lvm.ts";
+import { describeHolders, showUsers } from "../../../storage-tools/lvm/status.ts";
+import { unsharedBytes } from "../../../storage-tools/lvm/transfer.ts";
+import { SAVED_PREFIX } from "../../../storage-tools/volume-names.ts";
 import { nameOf, type SavedDisk } from "../../records/failovers.ts";
 import type { SavedScope } from "../volume.ts";
 import { fieldsOf } from "./layout.ts";

@@ -1,8 +1,8 @@
 /** Reads and deletes the versions on one node. Each node that has a version also has its configuration, in a local file. */
 
 import type { Host, Reader } from "../../../host/host.ts";
-import { findLv, type Lv, type LvName, listThin } from "../../../storage/thin/list.ts";
-import { removeLvs } from "../../../storage/thin/lvm.ts";
+import { findLv, type Lv, type LvName, listThin } from "../../../storage-tools/lvm/list.ts";
+import { removeLvs } from "../../../storage-tools/lvm/lvm.ts";
 import { fieldsOf, type ThinVersion, type VersionDisk, type VersionLabel } from "./layout.ts";
 import { readThin, type ThinNode } from "./pools.ts";
 

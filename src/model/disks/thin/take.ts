@@ -11,7 +11,7 @@ import { whileQuiesced } from "../../../pve/guests/quiesce.ts";
 import { datasetIn } from "../../../pve/guests/storage.ts";
 import { isUnderWay, REPLACING, readListedTasks } from "../../../pve/guests/task-lists.ts";
 import type { PveNode } from "../../../pve/nodes.ts";
-import { renameLv, snapshotCommand } from "../../../storage/thin/lvm.ts";
+import { renameLv, snapshotCommand } from "../../../storage-tools/lvm/lvm.ts";
 import { findLeftLock } from "../../activity/left-locks.ts";
 import { DISK_TASKS } from "../../activity/read.ts";
 import type { Cluster } from "../../cluster.ts";

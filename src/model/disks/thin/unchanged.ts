@@ -2,8 +2,8 @@
 
 import { clock } from "../../../host/clock.ts";
 import { mayBeLeftStill } from "../../../pve/guests/quiesce.ts";
-import { tagLv } from "../../../storage/thin/lvm.ts";
-import { wasWritten } from "../../../storage/thin/transfer.ts";
+import { tagLv } from "../../../storage-tools/lvm/lvm.ts";
+import { wasWritten } from "../../../storage-tools/lvm/transfer.ts";
 import { isDamaged } from "./basis.ts";
 import type { Pair } from "./pair.ts";
 import { lvOf, type StoredVersion } from "./store.ts";

@@ -12,11 +12,11 @@ import { configPath, findSetup, type GuestSetup } from "../../../pve/guests/gues
 import { datasetIn, datasetsIn } from "../../../pve/guests/storage.ts";
 import type { ClusterConfig, PveNode } from "../../../pve/nodes.ts";
 import { findJob, hasThinJob } from "../../../pve/replication/jobs.ts";
-import { whyUnusable } from "../../../storage/thin/health.ts";
-import type { Lv } from "../../../storage/thin/list.ts";
-import { removeLvs, renameLv, snapshotLvs } from "../../../storage/thin/lvm.ts";
-import { differingBytes, unsharedBytes } from "../../../storage/thin/transfer.ts";
-import { guestOfDisk, isCloudInitName } from "../../../storage/volume-names.ts";
+import { whyUnusable } from "../../../storage-tools/lvm/health.ts";
+import type { Lv } from "../../../storage-tools/lvm/list.ts";
+import { removeLvs, renameLv, snapshotLvs } from "../../../storage-tools/lvm/lvm.ts";
+import { differingBytes, unsharedBytes } from "../../../storage-tools/lvm/transfer.ts";
+import { guestOfDisk, isCloudInitName } from "../../../storage-tools/volume-names.ts";
 import { isMigratingWith } from "../../activity/read.ts";
 import type { Cluster } from "../../cluster.ts";
 import { readFailovers, readOpenFailovers } from "../../records/failover-file.ts";

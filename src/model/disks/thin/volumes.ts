@@ -4,8 +4,8 @@
  */
 
 import { basename, dirname } from "node:path/posix";
-import type { Lv, ThinPool } from "../../../storage/thin/list.ts";
-import { guestOfDisk, parseVolume } from "../../../storage/volume-names.ts";
+import type { Lv, ThinPool } from "../../../storage-tools/lvm/list.ts";
+import { guestOfDisk, parseVolume } from "../../../storage-tools/volume-names.ts";
 import type { DiskSnapshot } from "../driver.ts";
 import type { Volume } from "../volume.ts";
 import { DAMAGED_TAG, fieldsOf, type TaggedLv, type ThinVersion, versionsIn } from "./layout.ts";

@@ -5,11 +5,17 @@
 
 import { clock } from "../../../host/clock.ts";
 import type { PveNode } from "../../../pve/nodes.ts";
-import { changeStorage } from "../../../storage/command.ts";
-import { withoutThin } from "../../../storage/volume-names.ts";
-import { writtenSince } from "../../../storage/zfs/compare.ts";
-import type { Dataset, Snapshot } from "../../../storage/zfs/datasets.ts";
-import { BARRIER_PREFIX, isBarrier, isOfJob, isOfRestore, LEFT_PREFIX } from "../../../storage/zfs/names.ts";
+import { changeStorage } from "../../../storage-tools/command.ts";
+import { withoutThin } from "../../../storage-tools/volume-names.ts";
+import { writtenSince } from "../../../storage-tools/zfs/compare.ts";
+import type { Dataset, Snapshot } from "../../../storage-tools/zfs/datasets.ts";
+import {
+  BARRIER_PREFIX,
+  isBarrier,
+  isOfJob,
+  isOfRestore,
+  LEFT_PREFIX,
+} from "../../../storage-tools/zfs/names.ts";
 import type { FailoverRecord } from "../../records/failovers.ts";
 import type { Scope } from "../volume.ts";
 import FLUSH_VOLUMES from "./flush-volumes.sh" with { type: "text" };

@@ -6,15 +6,15 @@ import { datasetsIn } from "../../../pve/guests/storage.ts";
 import { type ListedTask, REPLACING, readListedTasks } from "../../../pve/guests/task-lists.ts";
 import type { ClusterConfig, PveNode } from "../../../pve/nodes.ts";
 import { findJob, type ReplicaId } from "../../../pve/replication/jobs.ts";
-import { isCloudInitName } from "../../../storage/volume-names.ts";
+import { isCloudInitName } from "../../../storage-tools/volume-names.ts";
 import {
   commonSnapshot,
   extraSnapshots,
   sharedSnapshots,
   writtenSince,
-} from "../../../storage/zfs/compare.ts";
-import type { Dataset, Datasets, Snapshot } from "../../../storage/zfs/datasets.ts";
-import { isOfJob, jobPrefix, jobSnapshot, lastSyncMs, runTime } from "../../../storage/zfs/names.ts";
+} from "../../../storage-tools/zfs/compare.ts";
+import type { Dataset, Datasets, Snapshot } from "../../../storage-tools/zfs/datasets.ts";
+import { isOfJob, jobPrefix, jobSnapshot, lastSyncMs, runTime } from "../../../storage-tools/zfs/names.ts";
 import type { Cluster } from "../../cluster.ts";
 import {
   type Difference,

@@ -1,5 +1,5 @@
-import { readSelected } from "../../../storage/zfs/datasets.ts";
-import { isBarrier } from "../../../storage/zfs/names.ts";
+import { readSelected } from "../../../storage-tools/zfs/datasets.ts";
+import { isBarrier } from "../../../storage-tools/zfs/names.ts";
 import type { Driver } from "../driver.ts";
 import { savedName } from "../names.ts";
 import { addBarriers, deleteBarriers, hideSnapshots, holdOrigins, restoreSnapshotNames } from "./barriers.ts";

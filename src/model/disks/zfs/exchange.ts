@@ -18,9 +18,9 @@ import { type GuestConfig, sizeOf, volumesOf } from "../../../pve/guests/config.
 import { readSetup } from "../../../pve/guests/guest.ts";
 import { datasetIn } from "../../../pve/guests/storage.ts";
 import type { ClusterConfig, PveNode } from "../../../pve/nodes.ts";
-import { isFileSystem, isSaved, parseVolume, withoutThin } from "../../../storage/volume-names.ts";
-import { sharedSnapshots } from "../../../storage/zfs/compare.ts";
-import { isBarrier, isOfJob, ORIGIN_PREFIX, runTime } from "../../../storage/zfs/names.ts";
+import { isFileSystem, isSaved, parseVolume, withoutThin } from "../../../storage-tools/volume-names.ts";
+import { sharedSnapshots } from "../../../storage-tools/zfs/compare.ts";
+import { isBarrier, isOfJob, ORIGIN_PREFIX, runTime } from "../../../storage-tools/zfs/names.ts";
 import type { Cluster } from "../../cluster.ts";
 import { readFailovers } from "../../records/failover-file.ts";
 import type { DiskSwitch } from "../../records/switches.ts";

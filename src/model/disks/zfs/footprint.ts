@@ -9,9 +9,9 @@ import { snapshotsIn } from "../../../pve/guests/snapshots.ts";
 import { datasetsIn, otherPoolsOf } from "../../../pve/guests/storage.ts";
 import type { ClusterConfig, PveNode } from "../../../pve/nodes.ts";
 import { findJob, jobsOf } from "../../../pve/replication/jobs.ts";
-import { guestOfDisk, isFileSystem, parseVolume, vmidIn } from "../../../storage/volume-names.ts";
-import { isUnchangedReplica } from "../../../storage/zfs/compare.ts";
-import type { Dataset, Snapshot } from "../../../storage/zfs/datasets.ts";
+import { guestOfDisk, isFileSystem, parseVolume, vmidIn } from "../../../storage-tools/volume-names.ts";
+import { isUnchangedReplica } from "../../../storage-tools/zfs/compare.ts";
+import type { Dataset, Snapshot } from "../../../storage-tools/zfs/datasets.ts";
 import {
   HOLD_TAG,
   initialSyncPrefix,
@@ -19,7 +19,7 @@ import {
   parseJobSnapshot,
   pointName,
   runTime,
-} from "../../../storage/zfs/names.ts";
+} from "../../../storage-tools/zfs/names.ts";
 import type { Cluster } from "../../cluster.ts";
 import { isOpen } from "../../records/failovers.ts";
 import { type HeldGuest, readHolds } from "../../records/holds.ts";

@@ -1,8 +1,8 @@
 /** Measures sets of datasets and snapshots. */
 
 import type { Reader } from "../../../host/host.ts";
-import { type Dataset, type Datasets, readDatasets } from "../../../storage/zfs/datasets.ts";
-import { freedIn } from "../../../storage/zfs/freed.ts";
+import { type Dataset, type Datasets, readDatasets } from "../../../storage-tools/zfs/datasets.ts";
+import { freedIn } from "../../../storage-tools/zfs/freed.ts";
 import type { Driver } from "../driver.ts";
 import { clonesOf } from "./lineage.ts";
 

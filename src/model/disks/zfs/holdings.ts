@@ -3,11 +3,16 @@
 import type { GuestSetup } from "../../../pve/guests/guest.ts";
 import { readSetups } from "../../../pve/guests/guest.ts";
 import { jobsOf } from "../../../pve/replication/jobs.ts";
-import { withoutThin } from "../../../storage/volume-names.ts";
-import { commonSnapshot, snapshotsAfter } from "../../../storage/zfs/compare.ts";
-import { type Dataset, type Datasets, readSelected, type Snapshot } from "../../../storage/zfs/datasets.ts";
-import { freedIn } from "../../../storage/zfs/freed.ts";
-import { isBarrier, pointName } from "../../../storage/zfs/names.ts";
+import { withoutThin } from "../../../storage-tools/volume-names.ts";
+import { commonSnapshot, snapshotsAfter } from "../../../storage-tools/zfs/compare.ts";
+import {
+  type Dataset,
+  type Datasets,
+  readSelected,
+  type Snapshot,
+} from "../../../storage-tools/zfs/datasets.ts";
+import { freedIn } from "../../../storage-tools/zfs/freed.ts";
+import { isBarrier, pointName } from "../../../storage-tools/zfs/names.ts";
 import type { Cluster } from "../../cluster.ts";
 import { readFailovers } from "../../records/failover-file.ts";
 import { type FailoverRecord, isOpen } from "../../records/failovers.ts";

@@ -12,10 +12,10 @@
 import { UserError } from "../../../errors.ts";
 import { size } from "../../../format.ts";
 import type { PveNode } from "../../../pve/nodes.ts";
-import { SNAPSHOT_BYTES, unlessOutOfSpace } from "../../../storage/pool.ts";
-import { isFileSystem, poolOf } from "../../../storage/volume-names.ts";
-import { commonSnapshot, extraSnapshots, writtenSince } from "../../../storage/zfs/compare.ts";
-import type { Dataset, Datasets, Snapshot } from "../../../storage/zfs/datasets.ts";
+import { SNAPSHOT_BYTES, unlessOutOfSpace } from "../../../storage-tools/pool.ts";
+import { isFileSystem, poolOf } from "../../../storage-tools/volume-names.ts";
+import { commonSnapshot, extraSnapshots, writtenSince } from "../../../storage-tools/zfs/compare.ts";
+import type { Dataset, Datasets, Snapshot } from "../../../storage-tools/zfs/datasets.ts";
 import type { SavedDisk } from "../../records/failovers.ts";
 import { freeUpAdvice } from "../../storages/space.ts";
 import type { DiskSnapshot } from "../driver.ts";

@@ -4,8 +4,8 @@
  */
 
 import type { PveNode } from "../../../pve/nodes.ts";
-import { parseVolume } from "../../../storage/volume-names.ts";
-import type { Dataset, Datasets, Snapshot } from "../../../storage/zfs/datasets.ts";
+import { parseVolume } from "../../../storage-tools/volume-names.ts";
+import type { Dataset, Datasets, Snapshot } from "../../../storage-tools/zfs/datasets.ts";
 import {
   isBarrier,
   jobPrefix,
@@ -13,7 +13,7 @@ import {
   pointName,
   runTime,
   TWIN_PREFIX,
-} from "../../../storage/zfs/names.ts";
+} from "../../../storage-tools/zfs/names.ts";
 import type { DiskSnapshot } from "../driver.ts";
 
 /** Reads the datasets that have one of these VMIDs in their name, and their parents. */

@@ -2,14 +2,14 @@
 
 import type { Reader } from "../../../host/host.ts";
 import { otherPoolsOf } from "../../../pve/guests/storage.ts";
-import { lacksOnlyDatasets, storageFailure } from "../../../storage/command.ts";
-import type { PoolSpace } from "../../../storage/pool.ts";
-import { guestOfDisk } from "../../../storage/volume-names.ts";
-import { snapshotsAfter } from "../../../storage/zfs/compare.ts";
-import type { Datasets, Snapshot } from "../../../storage/zfs/datasets.ts";
-import { isInUse, readSnapshotUses } from "../../../storage/zfs/dependents.ts";
-import { ORIGIN_PREFIX, pointName, runTime } from "../../../storage/zfs/names.ts";
-import { lineOf, parseSpace, SPACE_PROBE } from "../../../storage/zfs/probes.ts";
+import { lacksOnlyDatasets, storageFailure } from "../../../storage-tools/command.ts";
+import type { PoolSpace } from "../../../storage-tools/pool.ts";
+import { guestOfDisk } from "../../../storage-tools/volume-names.ts";
+import { snapshotsAfter } from "../../../storage-tools/zfs/compare.ts";
+import type { Datasets, Snapshot } from "../../../storage-tools/zfs/datasets.ts";
+import { isInUse, readSnapshotUses } from "../../../storage-tools/zfs/dependents.ts";
+import { ORIGIN_PREFIX, pointName, runTime } from "../../../storage-tools/zfs/names.ts";
+import { lineOf, parseSpace, SPACE_PROBE } from "../../../storage-tools/zfs/probes.ts";
 import type { KeptPoint } from "../../records/unusual-changes.ts";
 import { KEPT_MS } from "../../space/churn.ts";
 import type { DiskSnapshot, Driver, ListedVolume, UsedSnapshot } from "../driver.ts";

@@ -5,10 +5,10 @@ import type { Step } from "../../../host/step.ts";
 import type { ClusterConfig, PveNode } from "../../../pve/nodes.ts";
 import type { ReplicaId } from "../../../pve/replication/jobs.ts";
 import { type JobSettings, updateArgs } from "../../../pve/replication/replication.ts";
-import { guestOfDisk, poolOf } from "../../../storage/volume-names.ts";
-import { commonSnapshot, type Stream, unsentBytes } from "../../../storage/zfs/compare.ts";
-import type { Datasets } from "../../../storage/zfs/datasets.ts";
-import { parseJobSnapshot } from "../../../storage/zfs/names.ts";
+import { guestOfDisk, poolOf } from "../../../storage-tools/volume-names.ts";
+import { commonSnapshot, type Stream, unsentBytes } from "../../../storage-tools/zfs/compare.ts";
+import type { Datasets } from "../../../storage-tools/zfs/datasets.ts";
+import { parseJobSnapshot } from "../../../storage-tools/zfs/names.ts";
 import type { Cluster } from "../../cluster.ts";
 import {
   type Replica,

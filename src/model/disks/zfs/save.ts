@@ -5,9 +5,9 @@ import { readSetup } from "../../../pve/guests/guest.ts";
 import { datasetsIn } from "../../../pve/guests/storage.ts";
 import type { ClusterConfig, PveNode } from "../../../pve/nodes.ts";
 import { findJob, jobsOf } from "../../../pve/replication/jobs.ts";
-import { SNAPSHOT_BYTES, unlessOutOfSpace } from "../../../storage/pool.ts";
-import { isCloudInitName, isSaved } from "../../../storage/volume-names.ts";
-import { hasChangedData } from "../../../storage/zfs/changed.ts";
+import { SNAPSHOT_BYTES, unlessOutOfSpace } from "../../../storage-tools/pool.ts";
+import { isCloudInitName, isSaved } from "../../../storage-tools/volume-names.ts";
+import { hasChangedData } from "../../../storage-tools/zfs/changed.ts";
 import {
   commonSnapshot,
   extraSnapshots,
@@ -15,10 +15,10 @@ import {
   sharedSnapshots,
   unsentBytes,
   writtenSince,
-} from "../../../storage/zfs/compare.ts";
-import type { Dataset, Snapshot } from "../../../storage/zfs/datasets.ts";
-import { readSnapshotUses, type SnapshotUse } from "../../../storage/zfs/dependents.ts";
-import { isBarrier, isOfJob } from "../../../storage/zfs/names.ts";
+} from "../../../storage-tools/zfs/compare.ts";
+import type { Dataset, Snapshot } from "../../../storage-tools/zfs/datasets.ts";
+import { readSnapshotUses, type SnapshotUse } from "../../../storage-tools/zfs/dependents.ts";
+import { isBarrier, isOfJob } from "../../../storage-tools/zfs/names.ts";
 import type { Failover } from "../../records/failovers.ts";
 import { readSavedConfig } from "../../records/saved-configs.ts";
 import { isLarge } from "../../space/churn.ts";

@@ -1,11 +1,17 @@
 import { basename, dirname } from "node:path/posix";
 import { UserError } from "../../../errors.ts";
 import type { PveNode } from "../../../pve/nodes.ts";
-import { guestOfDisk, SAVED_PREFIX, withoutThin } from "../../../storage/volume-names.ts";
-import { hasChangedData } from "../../../storage/zfs/changed.ts";
-import { commonSnapshot, isUnchangedReplica, writtenSince } from "../../../storage/zfs/compare.ts";
-import type { Dataset, Snapshot } from "../../../storage/zfs/datasets.ts";
-import { isBarrier, isOfJob, lastSyncMs, parseJobSnapshot, runTime } from "../../../storage/zfs/names.ts";
+import { guestOfDisk, SAVED_PREFIX, withoutThin } from "../../../storage-tools/volume-names.ts";
+import { hasChangedData } from "../../../storage-tools/zfs/changed.ts";
+import { commonSnapshot, isUnchangedReplica, writtenSince } from "../../../storage-tools/zfs/compare.ts";
+import type { Dataset, Snapshot } from "../../../storage-tools/zfs/datasets.ts";
+import {
+  isBarrier,
+  isOfJob,
+  lastSyncMs,
+  parseJobSnapshot,
+  runTime,
+} from "../../../storage-tools/zfs/names.ts";
 import { nameOf, type SavedDisk } from "../../records/failovers.ts";
 import type { ComparableVolume, SavedScope, Scope, Volume } from "../volume.ts";
 

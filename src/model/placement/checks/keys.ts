@@ -3,7 +3,7 @@
 import { propertiesOf } from "../../../pve/guests/config.ts";
 import { isShared, ownerOfVolume, storageOf, zfsPoolOf } from "../../../pve/guests/storage.ts";
 import { isKnownKey, type Need, needOf } from "../../../pve/traits/config-keys.ts";
-import { isThin } from "../../../storage/volume-names.ts";
+import { isThin } from "../../../storage-tools/volume-names.ts";
 import type { Check } from "./context.ts";
 import {
   checkAffinity,

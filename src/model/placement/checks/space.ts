@@ -1,7 +1,7 @@
 import { dirname } from "node:path/posix";
-import { lvPath } from "../../../storage/thin/list.ts";
-import { ofUsableMetadata } from "../../../storage/thin/thresholds.ts";
-import { isThin, withoutThin } from "../../../storage/volume-names.ts";
+import { lvPath } from "../../../storage-tools/lvm/list.ts";
+import { ofUsableMetadata } from "../../../storage-tools/lvm/thresholds.ts";
+import { isThin, withoutThin } from "../../../storage-tools/volume-names.ts";
 import { thinFactsOf } from "../../disks/probed.ts";
 import { fillOf, percentOf } from "../../space/limits.ts";
 import { describeSpace, freeUpAdvice, hasQuota } from "../../storages/space.ts";

@@ -7,7 +7,7 @@ import { HA_MEMORY } from "../../../pve/ha/memory.ts";
 import { isRecoveredByHa, nodeAffinityOf, partnersOf, preferredNodes } from "../../../pve/ha/rules.ts";
 import { keyIs, PROPERTIES_OF_9 } from "../../../pve/traits/config-keys.ts";
 import { kindOfLock } from "../../../pve/traits/locks.ts";
-import { isThin } from "../../../storage/volume-names.ts";
+import { isThin } from "../../../storage-tools/volume-names.ts";
 import { activitiesOf } from "../../activity/activity.ts";
 import { hindranceTo } from "../../activity/rules.ts";
 import type { Adjustment, Source } from "../assessment.ts";

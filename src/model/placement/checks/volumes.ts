@@ -28,7 +28,7 @@ import {
 import { replicaStorage, volidOn } from "../../../pve/guests/storage-on-node.ts";
 import { genericContent, isTooOldForContent, volumeContent } from "../../../pve/traits/content-types.ts";
 import { hasTrait } from "../../../pve/traits/storage-types.ts";
-import { isThin } from "../../../storage/volume-names.ts";
+import { isThin } from "../../../storage-tools/volume-names.ts";
 import { findReplica } from "../../disks/probed.ts";
 import type { ClusterFacts } from "../../guests/cluster-facts.ts";
 import { fixOf, whyOf } from "../../protection-plan/wording.ts";

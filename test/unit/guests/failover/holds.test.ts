@@ -2,7 +2,7 @@ import { describe, expect, test } from "bun:test";
 import { OWNED } from "../../../../src/guests/failover/instances.ts";
 import { comparePass } from "../../../../src/guests/unreplicated/holds.ts";
 import { compareHolds } from "../../../../src/services/compare.ts";
-import { readDatasets } from "../../../../src/storage/zfs/datasets.ts";
+import { readDatasets } from "../../../../src/storage-tools/zfs/datasets.ts";
 import { TASKS } from "../../../sim/programs/guests.ts";
 import { POOL } from "../../../sim/programs/zfs.ts";
 import type { Simulator } from "../../../sim/simulator.ts";

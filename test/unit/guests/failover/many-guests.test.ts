@@ -2,7 +2,7 @@ import { describe, expect, test } from "bun:test";
 import { startRound } from "../../../../src/guests/unreplicated/round.ts";
 import { readVolumes } from "../../../../src/model/disks/zfs/volumes.ts";
 import { hasCurrentFiles } from "../../../../src/model/splits/current-files.ts";
-import { Transfers } from "../../../../src/storage/pipe.ts";
+import { Transfers } from "../../../../src/storage-tools/pipe.ts";
 import { countWrites, failOverMany, measureReturn } from "../../../sim/many-guests.ts";
 import { splitCorosync } from "../../../sim/programs/cluster-split.ts";
 import { moveConfig } from "../../../sim/programs/guests.ts";

@@ -7,7 +7,7 @@ import {
 } from "../../../../src/model/versions/outdated.ts";
 import { parseSections } from "../../../../src/pve/files/section-file.ts";
 import { setupOf } from "../../../../src/pve/guests/guest.ts";
-import type { Dataset } from "../../../../src/storage/zfs/datasets.ts";
+import type { Dataset } from "../../../../src/storage-tools/zfs/datasets.ts";
 
 const storages = parseSections("zfspool: zfs\n\tpool tank\n\nnfs: nas\n\tpath /mnt/nas\n");
 const guest = (text: string) => setupOf({ id: "7", home: "a", tool: "qm", ha: undefined }, text, storages);

@@ -14,7 +14,7 @@ import {
 import { parseSections } from "../../../../src/pve/files/section-file.ts";
 import { isFencing } from "../../../../src/pve/ha/memory.ts";
 import { untriedJobs } from "../../../../src/pve/replication/state.ts";
-import type { Dataset } from "../../../../src/storage/zfs/datasets.ts";
+import type { Dataset } from "../../../../src/storage-tools/zfs/datasets.ts";
 
 const FAILOVER: Failover = {
   ...{ guest: "100", fromNode: "a", serviceNode: "b", takenMs: 1_798_000_000_000, copiedMs: 0, pools: ["p"] },

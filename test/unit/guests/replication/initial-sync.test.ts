@@ -1,7 +1,7 @@
 import { describe, expect, test } from "bun:test";
 import { enqueue } from "../../../../src/guests/replication/queue.ts";
 import { importSeed } from "../../../../src/guests/replication/replicate.ts";
-import { pointSnapshot } from "../../../../src/storage/zfs/names.ts";
+import { pointSnapshot } from "../../../../src/storage-tools/zfs/names.ts";
 import { MASTER_CONF } from "../../../sim/database.ts";
 import { JOBS } from "../../../sim/programs/replication.ts";
 import { stopUnit } from "../../../sim/programs/systemd.ts";

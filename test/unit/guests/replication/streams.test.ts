@@ -9,7 +9,7 @@ import { closedGate } from "../../../../src/host/gate.ts";
 import { openHost } from "../../../../src/host/host.ts";
 import { localTransport } from "../../../../src/host/local.ts";
 import { noJournal } from "../../../../src/host/log.ts";
-import { feed, outputOf, paced } from "../../../../src/storage/pipe.ts";
+import { feed, outputOf, paced } from "../../../../src/storage-tools/pipe.ts";
 
 const folder = await mkdtemp(join(tmpdir(), "tailmox-parts-"));
 afterAll(() => rm(folder, { recursive: true }));

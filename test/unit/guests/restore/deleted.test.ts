@@ -2,7 +2,7 @@ import { describe, expect, test } from "bun:test";
 import { nameOf } from "../../../../src/model/records/failovers.ts";
 import { readHolds } from "../../../../src/model/records/holds.ts";
 import { GUEST_COPIES } from "../../../../src/model/records/protection.ts";
-import { runTime } from "../../../../src/storage/zfs/names.ts";
+import { runTime } from "../../../../src/storage-tools/zfs/names.ts";
 import { ignoreExit, JOBS } from "../../../sim/programs/replication.ts";
 import { isActive } from "../../../sim/programs/systemd.ts";
 import { POOL, takeSnapshot, volumeOn } from "../../../sim/programs/zfs.ts";

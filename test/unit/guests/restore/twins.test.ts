@@ -1,6 +1,6 @@
 import { expect, test } from "bun:test";
 import { snapshotNames } from "../../../../src/pve/guests/config.ts";
-import { originSnapshot, pointSnapshot } from "../../../../src/storage/zfs/names.ts";
+import { originSnapshot, pointSnapshot } from "../../../../src/storage-tools/zfs/names.ts";
 import { killAtEachChange, killAtSomeChanges } from "../../../sim/simulator.ts";
 import { onDisk, timer } from "./scheduled/on-simulator.ts";
 import { addHistory, byHand, configOf, dataOf, expectAt, it, restoring } from "./with-points.ts";

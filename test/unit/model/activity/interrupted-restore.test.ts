@@ -3,7 +3,7 @@ import { diagnoseCluster } from "../../../../src/health/doctor.ts";
 import { endSwitch, resumeJobs } from "../../../../src/model/activity/pauses.ts";
 import { FAILOVERS_FILE } from "../../../../src/model/records/failover-format.ts";
 import { RESTORING_STATE } from "../../../../src/model/records/switches.ts";
-import { isSaved } from "../../../../src/storage/volume-names.ts";
+import { isSaved } from "../../../../src/storage-tools/volume-names.ts";
 import { editConfig } from "../../../sim/programs/guest-tasks.ts";
 import { moveConfig } from "../../../sim/programs/guests.ts";
 import { HA_RESOURCES } from "../../../sim/programs/ha.ts";

@@ -9,7 +9,7 @@ import { savedName, volumeOf } from "../../../../src/model/disks/names.ts";
 import type { Failover } from "../../../../src/model/records/failovers.ts";
 import type { DataSwitch } from "../../../../src/model/records/switches.ts";
 import { configPath, readSetup } from "../../../../src/pve/guests/guest.ts";
-import { Transfers } from "../../../../src/storage/pipe.ts";
+import { Transfers } from "../../../../src/storage-tools/pipe.ts";
 import { type Simulator, simulate } from "../../../sim/simulator.ts";
 
 interface Subject {

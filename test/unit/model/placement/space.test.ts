@@ -3,7 +3,7 @@ import { assessGuest } from "../../../../src/model/placement/assess.ts";
 import { parseNodeFacts } from "../../../../src/model/placement/node-facts.ts";
 import { fillOf } from "../../../../src/model/space/limits.ts";
 import { describeSpace } from "../../../../src/model/storages/space.ts";
-import { parseSpace } from "../../../../src/storage/zfs/probes.ts";
+import { parseSpace } from "../../../../src/storage-tools/zfs/probes.ts";
 import { clusterOf, guestOf, nodeOf, outcome } from "./assessed.ts";
 
 /** Each pair is a dataset's `used` and `available`. */

@@ -7,7 +7,7 @@ import { withoutSnapshots } from "../../../../src/pve/guests/edit-config.ts";
 import { setupOf } from "../../../../src/pve/guests/guest.ts";
 import { isAvailableOn, zfsPoolOf } from "../../../../src/pve/guests/storage.ts";
 import { STAGES } from "../../../../src/setup/setup.ts";
-import { poolOf } from "../../../../src/storage/volume-names.ts";
+import { poolOf } from "../../../../src/storage-tools/volume-names.ts";
 import { simulate } from "../../../sim/simulator.ts";
 import { runSetup } from "../../setup/simulated.ts";
 

@@ -13,8 +13,8 @@ import { guestOfJob, jobsOf, parseJob, type ReplicaId } from "../../../../pve/re
 import { editJobs } from "../../../../pve/replication/replication.ts";
 import { formatMarks, lastDeletion, marksOfJob, stopRun } from "../../../../pve/replication/thin-jobs.ts";
 import { updateThinState } from "../../../../pve/replication/thin-state.ts";
-import { findLv, type Lv, listThin } from "../../../../storage/thin/list.ts";
-import { isCloudInitName, isThin } from "../../../../storage/volume-names.ts";
+import { findLv, type Lv, listThin } from "../../../../storage-tools/lvm/list.ts";
+import { isCloudInitName, isThin } from "../../../../storage-tools/volume-names.ts";
 import type { Cluster } from "../../../cluster.ts";
 import { parseQueue, QUEUE_FILE } from "../../../records/initial-syncs.ts";
 import { disksOf } from "../holdings.ts";

@@ -3,9 +3,9 @@
 import type { Host } from "../../../../host/host.ts";
 import { waitFor } from "../../../../host/run.ts";
 import { findSetup } from "../../../../pve/guests/guest.ts";
-import { findLv, type Lv, type LvName, listThin, lvPath } from "../../../../storage/thin/list.ts";
-import { endUsers, type PoolStatus } from "../../../../storage/thin/status.ts";
-import { ofUsableMetadata } from "../../../../storage/thin/thresholds.ts";
+import { findLv, type Lv, type LvName, listThin, lvPath } from "../../../../storage-tools/lvm/list.ts";
+import { endUsers, type PoolStatus } from "../../../../storage-tools/lvm/status.ts";
+import { ofUsableMetadata } from "../../../../storage-tools/lvm/thresholds.ts";
 import type { Cluster } from "../../../cluster.ts";
 import type { Pool } from "../../../space/decide.ts";
 import { presentHistory } from "../history.ts";

@@ -3,9 +3,9 @@
 import { clock } from "../../../../host/clock.ts";
 import type { Host } from "../../../../host/host.ts";
 import { because, routinely } from "../../../../host/unattended.ts";
-import { type Lv, lvPath, type ThinPool } from "../../../../storage/thin/list.ts";
-import type { PoolStatus } from "../../../../storage/thin/status.ts";
-import type { Threshold } from "../../../../storage/thin/thresholds.ts";
+import { type Lv, lvPath, type ThinPool } from "../../../../storage-tools/lvm/list.ts";
+import type { PoolStatus } from "../../../../storage-tools/lvm/status.ts";
+import type { Threshold } from "../../../../storage-tools/lvm/thresholds.ts";
 import { decideSpace, type Pool, shortageOf, without } from "../../../space/decide.ts";
 import { roomBefore } from "../../../space/limits.ts";
 import {

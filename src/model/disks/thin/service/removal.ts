@@ -10,7 +10,7 @@ import { readClusterConfig } from "../../../../pve/nodes.ts";
 import { jobsOf } from "../../../../pve/replication/jobs.ts";
 import { stopRun } from "../../../../pve/replication/thin-jobs.ts";
 import { THIN_STATES_DIR } from "../../../../pve/replication/thin-state.ts";
-import { listThin } from "../../../../storage/thin/list.ts";
+import { listThin } from "../../../../storage-tools/lvm/list.ts";
 import { THIN_SERVICE } from "../../../parts/thin.ts";
 import { replaceState } from "../../../records/access.ts";
 import { THIN_POOLS_STATE, THIN_UNIT } from "../../../records/thin-pools.ts";

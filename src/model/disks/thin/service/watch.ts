@@ -8,18 +8,18 @@ import { reasonOf } from "../../../../errors.ts";
 import { clock } from "../../../../host/clock.ts";
 import { usableState } from "../../../../host/state-file.ts";
 import { because } from "../../../../host/unattended.ts";
-import { COUNT_LIMITS, countFrom } from "../../../../storage/thin/counters.ts";
-import { poolTroubles, repairAdvice, repairPool } from "../../../../storage/thin/health.ts";
-import { findLv, type Lv, listThin, lvPath, type ThinListing } from "../../../../storage/thin/list.ts";
+import { COUNT_LIMITS, countFrom } from "../../../../storage-tools/lvm/counters.ts";
+import { poolTroubles, repairAdvice, repairPool } from "../../../../storage-tools/lvm/health.ts";
+import { findLv, type Lv, listThin, lvPath, type ThinListing } from "../../../../storage-tools/lvm/list.ts";
 import {
   endReservation,
   fullness,
   hasSuspendedDevice,
   type PoolStatus,
   readPoolStatus,
-} from "../../../../storage/thin/status.ts";
-import { thinObstacles } from "../../../../storage/thin/support.ts";
-import { readThresholds, type Threshold } from "../../../../storage/thin/thresholds.ts";
+} from "../../../../storage-tools/lvm/status.ts";
+import { thinObstacles } from "../../../../storage-tools/lvm/support.ts";
+import { readThresholds, type Threshold } from "../../../../storage-tools/lvm/thresholds.ts";
 import type { Cluster } from "../../../cluster.ts";
 import { replaceState } from "../../../records/access.ts";
 import { type PoolWatch, THIN_POOLS_STATE, type WatchedPool } from "../../../records/thin-pools.ts";

@@ -15,8 +15,8 @@ import {
   extraSnapshots,
   type Stream,
   writtenSince,
-} from "../../../../storage/zfs/compare.ts";
-import { type Dataset, isChangedByMount } from "../../../../storage/zfs/datasets.ts";
+} from "../../../../storage-tools/zfs/compare.ts";
+import { type Dataset, isChangedByMount } from "../../../../storage-tools/zfs/datasets.ts";
 import type { Cluster } from "../../../cluster.ts";
 import type { InitialSync } from "../../../records/initial-syncs.ts";
 import { assertCapacity, assertSourceRoom, snapshotNeeds } from "../../../storages/space.ts";

@@ -1,9 +1,9 @@
 import { basename, dirname } from "node:path/posix";
 import { throwAll, UserError } from "../../../../errors.ts";
 import { size } from "../../../../format.ts";
-import { asideName, guestOfDisk, isCloudInitName } from "../../../../storage/volume-names.ts";
-import { commonSnapshot, isUnchangedReplica } from "../../../../storage/zfs/compare.ts";
-import type { Dataset } from "../../../../storage/zfs/datasets.ts";
+import { asideName, guestOfDisk, isCloudInitName } from "../../../../storage-tools/volume-names.ts";
+import { commonSnapshot, isUnchangedReplica } from "../../../../storage-tools/zfs/compare.ts";
+import type { Dataset } from "../../../../storage-tools/zfs/datasets.ts";
 import type { InitialSync } from "../../../records/initial-syncs.ts";
 import { isHeldBarrier } from "../volumes.ts";
 import { type Disk, isOnBoth, type ZfsReplica } from "./facts.ts";

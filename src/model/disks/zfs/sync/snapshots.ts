@@ -3,14 +3,14 @@
 import { UserError } from "../../../../errors.ts";
 import { clock } from "../../../../host/clock.ts";
 import type { ClusterConfig, PveNode } from "../../../../pve/nodes.ts";
-import { commonSnapshot, missingStreams, type Stream } from "../../../../storage/zfs/compare.ts";
-import { type Dataset, isChangedByMount, type Snapshot } from "../../../../storage/zfs/datasets.ts";
+import { commonSnapshot, missingStreams, type Stream } from "../../../../storage-tools/zfs/compare.ts";
+import { type Dataset, isChangedByMount, type Snapshot } from "../../../../storage-tools/zfs/datasets.ts";
 import {
   initialSyncPrefix,
   isOfRestore,
   jobSnapshot,
   parseJobSnapshot,
-} from "../../../../storage/zfs/names.ts";
+} from "../../../../storage-tools/zfs/names.ts";
 import { pauseJobs, resumeJobs } from "../../../activity/pauses.ts";
 import type { Cluster } from "../../../cluster.ts";
 import type { InitialSync } from "../../../records/initial-syncs.ts";

@@ -13,10 +13,10 @@ import {
   parseReplicationState,
   REPLICATION_STATE,
 } from "../../../../pve/replication/state.ts";
-import type { PoolSpace } from "../../../../storage/pool.ts";
-import { commonSnapshot, unsentBytes, writtenSince } from "../../../../storage/zfs/compare.ts";
-import { type Dataset, type Datasets, readSelected } from "../../../../storage/zfs/datasets.ts";
-import { jobPrefix, jobSnapshot, pointName } from "../../../../storage/zfs/names.ts";
+import type { PoolSpace } from "../../../../storage-tools/pool.ts";
+import { commonSnapshot, unsentBytes, writtenSince } from "../../../../storage-tools/zfs/compare.ts";
+import { type Dataset, type Datasets, readSelected } from "../../../../storage-tools/zfs/datasets.ts";
+import { jobPrefix, jobSnapshot, pointName } from "../../../../storage-tools/zfs/names.ts";
 import type { Cluster } from "../../../cluster.ts";
 import type { KeptPoint } from "../../../records/unusual-changes.ts";
 import { findMove, isMoveAnnounced, readEntry } from "../../../sites/moved.ts";

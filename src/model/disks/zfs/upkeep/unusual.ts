@@ -2,10 +2,10 @@
 
 import { clock } from "../../../../host/clock.ts";
 import type { GuestSetup } from "../../../../pve/guests/guest.ts";
-import { writtenSince } from "../../../../storage/zfs/compare.ts";
-import type { Dataset } from "../../../../storage/zfs/datasets.ts";
-import { readWrittenSince } from "../../../../storage/zfs/freed.ts";
-import { pointName, pointSnapshot } from "../../../../storage/zfs/names.ts";
+import { writtenSince } from "../../../../storage-tools/zfs/compare.ts";
+import type { Dataset } from "../../../../storage-tools/zfs/datasets.ts";
+import { readWrittenSince } from "../../../../storage-tools/zfs/freed.ts";
+import { pointName, pointSnapshot } from "../../../../storage-tools/zfs/names.ts";
 import type { Cluster } from "../../../cluster.ts";
 import { DAILY_CHANGES_STATE, type KeptPoint } from "../../../records/unusual-changes.ts";
 import { type Change, isUnusual, pointBefore, USUAL_DAYS } from "../../../space/churn.ts";

@@ -6,7 +6,7 @@
 import { readSetups } from "../../../../pve/guests/guest.ts";
 import { lacksQuorum } from "../../../../pve/membership.ts";
 import { readRuns } from "../../../../pve/replication/state.ts";
-import type { PoolSpace } from "../../../../storage/pool.ts";
+import type { PoolSpace } from "../../../../storage-tools/pool.ts";
 import type { Cluster } from "../../../cluster.ts";
 import type { PartStep } from "../../../parts/part.ts";
 import { shortageOf } from "../../../space/decide.ts";

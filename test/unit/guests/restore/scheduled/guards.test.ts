@@ -10,7 +10,7 @@ import { FAILOVERS_FILE, type StoredFailover } from "../../../../../src/model/re
 import { RESTORING_STATE } from "../../../../../src/model/records/switches.ts";
 import { RESTORE_POINTS } from "../../../../../src/model/settings/keys.ts";
 import { readSettings } from "../../../../../src/model/settings/settings.ts";
-import { pointSnapshot } from "../../../../../src/storage/zfs/names.ts";
+import { pointSnapshot } from "../../../../../src/storage-tools/zfs/names.ts";
 import { POOL, snapshotOn } from "../../../../sim/programs/zfs.ts";
 import { slowLinks } from "../../../../sim/programs/zfs-streams.ts";
 import type { Simulator } from "../../../../sim/simulator.ts";

@@ -2,7 +2,7 @@ import { expect, test } from "bun:test";
 import { readLeftPoints } from "../../../../../src/guests/index.ts";
 import { diagnoseCluster } from "../../../../../src/health/doctor.ts";
 import { RESTORE_POINTS } from "../../../../../src/model/settings/keys.ts";
-import { pointSnapshot } from "../../../../../src/storage/zfs/names.ts";
+import { pointSnapshot } from "../../../../../src/storage-tools/zfs/names.ts";
 import { withGuestLock } from "../../../../sim/programs/replication.ts";
 import { POOL } from "../../../../sim/programs/zfs.ts";
 import { killAtSomeChanges, type Simulator, simulate } from "../../../../sim/simulator.ts";

@@ -1,6 +1,6 @@
 /* Reads the ZFS pair of test/sim/churn.ts, and lets its guests work. */
 
-import { pointName } from "../../../../../src/storage/zfs/names.ts";
+import { pointName } from "../../../../../src/storage-tools/zfs/names.ts";
 import { overwrite, passDays, printFigures } from "../../../../sim/churn.ts";
 import { POOL, volumeOn } from "../../../../sim/programs/zfs.ts";
 import type { Simulator } from "../../../../sim/simulator.ts";

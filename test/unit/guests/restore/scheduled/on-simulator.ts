@@ -7,7 +7,7 @@ import { RESTORE_POINTS } from "../../../../../src/model/settings/keys.ts";
 import { type Setting, writeSettings } from "../../../../../src/model/settings/settings.ts";
 import { SCHEDULED_DESCRIPTION, snapshotsIn } from "../../../../../src/pve/guests/snapshots.ts";
 import { applySettings } from "../../../../../src/settings/apply.ts";
-import { pointName } from "../../../../../src/storage/zfs/names.ts";
+import { pointName } from "../../../../../src/storage-tools/zfs/names.ts";
 import { isActive } from "../../../../sim/programs/systemd.ts";
 import { POOL, volumeOn } from "../../../../sim/programs/zfs.ts";
 import { type GuestSpec, type Simulator, simulate } from "../../../../sim/simulator.ts";

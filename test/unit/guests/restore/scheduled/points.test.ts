@@ -9,7 +9,7 @@ import { RESTORING_STATE } from "../../../../../src/model/records/switches.ts";
 import { RESTORE_POINTS } from "../../../../../src/model/settings/keys.ts";
 import { readSettings } from "../../../../../src/model/settings/settings.ts";
 import { SCHEDULED_DESCRIPTION } from "../../../../../src/pve/guests/snapshots.ts";
-import { pointSnapshot } from "../../../../../src/storage/zfs/names.ts";
+import { pointSnapshot } from "../../../../../src/storage-tools/zfs/names.ts";
 import { fillPool, freePool, reservations } from "../../../../sim/pool-space.ts";
 import { commandList } from "../../../../sim/processes.ts";
 import { beginBackupJob } from "../../../../sim/programs/guest-tasks.ts";

@@ -3,7 +3,7 @@ import { readStatus } from "../../../../../src/health/overview.ts";
 import { RESTORE_POINTS } from "../../../../../src/model/settings/keys.ts";
 import { SCHEDULED_DESCRIPTION } from "../../../../../src/pve/guests/snapshots.ts";
 import { runScheduledPoints } from "../../../../../src/services/restore-points.ts";
-import { originSnapshot } from "../../../../../src/storage/zfs/names.ts";
+import { originSnapshot } from "../../../../../src/storage-tools/zfs/names.ts";
 import { setOption } from "../../../../sim/programs/guests.ts";
 import { activeTasks, busyDatasets, hangingGuests } from "../../../../sim/programs/snapshots.ts";
 import { POOL, snapshotOn } from "../../../../sim/programs/zfs.ts";

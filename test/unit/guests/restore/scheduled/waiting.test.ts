@@ -1,7 +1,7 @@
 import { expect, test } from "bun:test";
 import { DAILY_CHANGES_STATE } from "../../../../../src/model/records/unusual-changes.ts";
 import { RESTORE_POINTS } from "../../../../../src/model/settings/keys.ts";
-import { pointName } from "../../../../../src/storage/zfs/names.ts";
+import { pointName } from "../../../../../src/storage-tools/zfs/names.ts";
 import {
   alertsOf,
   failedWrites,

@@ -3,7 +3,7 @@
 import { expect } from "bun:test";
 import { driver } from "../../../../../src/model/disks/disks.ts";
 import { planArchiveVolume } from "../../../../../src/model/disks/thin/archive-volume.ts";
-import { sealLv, unsealLv } from "../../../../../src/storage/thin/lvm.ts";
+import { sealLv, unsealLv } from "../../../../../src/storage-tools/lvm/lvm.ts";
 import type { Simulator } from "../../../../sim/simulator.ts";
 import { createLv, lvOn } from "../../../../sim/thin-pools.ts";
 import { failover } from "../../../guests/failover/on-simulator.ts";

@@ -4,7 +4,7 @@ import { expect, test } from "bun:test";
 import { thinDriver } from "../../../../../src/model/disks/thin/driver.ts";
 import { editFailovers } from "../../../../../src/model/records/failover-file.ts";
 import { readSetup } from "../../../../../src/pve/guests/guest.ts";
-import { LIST_THIN } from "../../../../../src/storage/thin/list.ts";
+import { LIST_THIN } from "../../../../../src/storage-tools/lvm/list.ts";
 import { editConfig } from "../../../../sim/programs/guest-tasks.ts";
 import { withGuestLock } from "../../../../sim/programs/replication.ts";
 import { slowLinks } from "../../../../sim/programs/zfs-streams.ts";

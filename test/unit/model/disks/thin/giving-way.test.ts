@@ -4,7 +4,7 @@ import { expect, test } from "bun:test";
 import { growingIn, pointsIn } from "../../../../../src/model/disks/thin/holdings.ts";
 import { DAMAGED_TAG, HOLD_TAG } from "../../../../../src/model/disks/thin/layout.ts";
 import { reproducibleIn, supersededOn } from "../../../../../src/model/disks/thin/service/give-up.ts";
-import { listThin } from "../../../../../src/storage/thin/list.ts";
+import { listThin } from "../../../../../src/storage-tools/lvm/list.ts";
 import { type Simulator, simulate } from "../../../../sim/simulator.ts";
 import { createLv, lvOn, snapshotLv, thinPoolOn } from "../../../../sim/thin-pools.ts";
 import { add, drop, it, namesOn, open, owner, pointsOn, THIN, tag, takePoint, transfers } from "./syncing.ts";

@@ -1,8 +1,8 @@
 import { expect, test } from "bun:test";
 import { assertWithinLimits } from "../../../../../src/model/disks/thin/refusals.ts";
-import { findLv, listThin } from "../../../../../src/storage/thin/list.ts";
-import { removeLvs, renameLv, snapshotLvs } from "../../../../../src/storage/thin/lvm.ts";
-import { storedName } from "../../../../../src/storage/thin/names.ts";
+import { findLv, listThin } from "../../../../../src/storage-tools/lvm/list.ts";
+import { removeLvs, renameLv, snapshotLvs } from "../../../../../src/storage-tools/lvm/lvm.ts";
+import { storedName } from "../../../../../src/storage-tools/lvm/names.ts";
 import { killAtEachChange, type Simulator, simulate } from "../../../../sim/simulator.ts";
 import { addThinStorage, createLv, lvOn, lvsOn } from "../../../../sim/thin-pools.ts";
 import { errorOf, failover, records } from "../../../guests/failover/on-simulator.ts";

@@ -1,8 +1,8 @@
 import { afterAll, expect, test } from "bun:test";
 import { run } from "../../../../src/host/run.ts";
-import { freedBy } from "../../../../src/storage/thin/freed.ts";
-import { listThin } from "../../../../src/storage/thin/list.ts";
-import { MEASURE_FREED } from "../../../../src/storage/thin/programs.ts";
+import { freedBy } from "../../../../src/storage-tools/lvm/freed.ts";
+import { listThin } from "../../../../src/storage-tools/lvm/list.ts";
+import { MEASURE_FREED } from "../../../../src/storage-tools/lvm/programs.ts";
 import { simulate } from "../../../sim/simulator.ts";
 import { createLv, snapshotLv } from "../../../sim/thin-pools.ts";
 import { WRITE_BYTES } from "../../../sim/world.ts";

@@ -22,9 +22,9 @@ import { localTransport } from "../../../src/host/local.ts";
 import { noJournal } from "../../../src/host/log.ts";
 import { run } from "../../../src/host/run.ts";
 import { spawn } from "../../../src/host/spawn.ts";
-import { listArchives } from "../../../src/storage/archives/archives.ts";
-import { type ArchiveCopy, assertIntact, copyArchive } from "../../../src/storage/archives/rsync.ts";
-import { paced } from "../../../src/storage/pipe.ts";
+import { paced } from "../../../src/storage-tools/pipe.ts";
+import { listArchives } from "../../../src/storage-tools/rsync/archives.ts";
+import { type ArchiveCopy, assertIntact, copyArchive } from "../../../src/storage-tools/rsync/rsync.ts";
 
 const withRsync = await ensureRsync();
 const hostCalled = (name: string, login: readonly string[] = []) =>

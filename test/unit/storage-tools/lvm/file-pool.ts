@@ -6,7 +6,7 @@ import { type Argv, openHost } from "../../../../src/host/host.ts";
 import { localTransport } from "../../../../src/host/local.ts";
 import { noJournal } from "../../../../src/host/log.ts";
 import { run } from "../../../../src/host/run.ts";
-import { THIN_BLOCKS, thinFailure } from "../../../../src/storage/thin/programs.ts";
+import { THIN_BLOCKS, thinFailure } from "../../../../src/storage-tools/lvm/programs.ts";
 
 export const CHUNK = 65_536;
 

@@ -2,8 +2,8 @@ import { expect, test } from "bun:test";
 import { createHash, randomBytes } from "node:crypto";
 import { Readable } from "node:stream";
 import { run } from "../../../../src/host/run.ts";
-import { feed, outputOf } from "../../../../src/storage/pipe.ts";
-import COMPRESS from "../../../../src/storage/thin/scripts/compress.pl" with { type: "text" };
+import COMPRESS from "../../../../src/storage-tools/lvm/scripts/compress.pl" with { type: "text" };
+import { feed, outputOf } from "../../../../src/storage-tools/pipe.ts";
 import { CHUNK, FilePool } from "./file-pool.ts";
 
 const MIB = 2 ** 20;

@@ -1,6 +1,6 @@
 import { expect, test } from "bun:test";
 import { savedName } from "../../../src/model/disks/names.ts";
-import { guestOfDisk, parseVolume } from "../../../src/storage/volume-names.ts";
+import { guestOfDisk, parseVolume } from "../../../src/storage-tools/volume-names.ts";
 
 test("the name of saved data gives back its record and its disk", () => {
   const original = "tank/kept-here/subvol-101-disk-0";

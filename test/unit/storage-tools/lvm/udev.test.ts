@@ -4,7 +4,7 @@ import { expect, test } from "bun:test";
 import { existsSync } from "node:fs";
 import { Glob } from "bun";
 import { run } from "../../../../src/host/run.ts";
-import { LIST_HOLDERS, RUN_LVM } from "../../../../src/storage/thin/programs.ts";
+import { LIST_HOLDERS, RUN_LVM } from "../../../../src/storage-tools/lvm/programs.ts";
 import { FilePool } from "./file-pool.ts";
 
 const RULE_FILE = "run/udev/rules.d/57-tailmox.rules";

@@ -1,5 +1,5 @@
 import { expect, test } from "bun:test";
-import { hasChangedData } from "../../../../src/storage/zfs/changed.ts";
+import { hasChangedData } from "../../../../src/storage-tools/zfs/changed.ts";
 
 /** `streams` has the size of the stream from the base to each later snapshot. */
 function compare(streams: readonly number[], { written = 0, hasBase = true, fails = false } = {}) {

@@ -1,7 +1,7 @@
 import { expect, test } from "bun:test";
 import { assertCapacity } from "../../../../src/model/storages/space.ts";
-import { isUnchangedReplica, missingStreams } from "../../../../src/storage/zfs/compare.ts";
-import { type Dataset, readDatasets } from "../../../../src/storage/zfs/datasets.ts";
+import { isUnchangedReplica, missingStreams } from "../../../../src/storage-tools/zfs/compare.ts";
+import { type Dataset, readDatasets } from "../../../../src/storage-tools/zfs/datasets.ts";
 import { fakeHost } from "../../fake-host.ts";
 
 /** `snapshots` maps each name, which is also the GUID, to what was written before that snapshot. */

@@ -10,7 +10,7 @@ const ROW = "echo rpool";
 function list(type: string, zfs = ROW, files: Record<string, string> = { "etc/pve/storage.cfg": STORAGES }) {
   const programs = { zfs, sh: 'exec "$SH" "$@"' };
   const prelude = `BEGIN { $ENV{SH} = "${Bun.which("sh")}"; symlink "nodes/pve1", "etc/pve/local" }`;
-  const result = runScript("storage/zfs/list-storages.pl", ["-t", type], { files, programs, prelude });
+  const result = runScript("storage-tools/zfs/list-storages.pl", ["-t", type], { files, programs, prelude });
   return { ...result, calls: result.calls.filter((call) => call.startsWith("zfs")) };
 }
 

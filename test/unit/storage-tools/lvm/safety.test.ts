@@ -4,10 +4,10 @@ import { basename } from "node:path";
 import type { Reader } from "../../../../src/host/host.ts";
 import { run, waitFor } from "../../../../src/host/run.ts";
 import { partialName } from "../../../../src/model/disks/thin/layout.ts";
-import { poolTroubles } from "../../../../src/storage/thin/health.ts";
-import { listThin } from "../../../../src/storage/thin/list.ts";
-import { REPAIR_POOL, RUN_LVM } from "../../../../src/storage/thin/programs.ts";
-import { thinObstacles } from "../../../../src/storage/thin/support.ts";
+import { poolTroubles } from "../../../../src/storage-tools/lvm/health.ts";
+import { listThin } from "../../../../src/storage-tools/lvm/list.ts";
+import { REPAIR_POOL, RUN_LVM } from "../../../../src/storage-tools/lvm/programs.ts";
+import { thinObstacles } from "../../../../src/storage-tools/lvm/support.ts";
 import { CHUNK, FilePool } from "./file-pool.ts";
 
 test("an LVM command has its own scope and outlives a SIGKILL of our process group, and the next does not begin", async () => {

@@ -1,6 +1,6 @@
 import { expect, test } from "bun:test";
 import { clock } from "../../../../src/host/clock.ts";
-import type { Zfs } from "../../../../src/storage/zfs/zfs.ts";
+import type { Zfs } from "../../../../src/storage-tools/zfs/zfs.ts";
 import { simulate } from "../../../sim/simulator.ts";
 
 const DISK = "rpool/data/vm-100-disk-0";

@@ -7,7 +7,7 @@ import { noJournal } from "../../../../src/host/log.ts";
 import { type RunResult, run } from "../../../../src/host/run.ts";
 import { spawn } from "../../../../src/host/spawn.ts";
 import { filesByCommand } from "../../../../src/host/ssh.ts";
-import { RUN_LVM, THIN_BLOCKS } from "../../../../src/storage/thin/programs.ts";
+import { RUN_LVM, THIN_BLOCKS } from "../../../../src/storage-tools/lvm/programs.ts";
 import { CHUNK, FilePool } from "./file-pool.ts";
 import DEVICE from "./thin-device.pl" with { type: "text" };
 

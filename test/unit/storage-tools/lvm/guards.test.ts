@@ -6,8 +6,8 @@ import { Readable } from "node:stream";
 import { crc32 } from "node:zlib";
 import { run } from "../../../../src/host/run.ts";
 import { spawn } from "../../../../src/host/spawn.ts";
-import { feed, outputOf } from "../../../../src/storage/pipe.ts";
-import { THIN_BLOCKS } from "../../../../src/storage/thin/programs.ts";
+import { THIN_BLOCKS } from "../../../../src/storage-tools/lvm/programs.ts";
+import { feed, outputOf } from "../../../../src/storage-tools/pipe.ts";
 import { CHUNK, FilePool } from "./file-pool.ts";
 import { contentsOf, ThinHost } from "./thin-host.ts";
 

@@ -3,8 +3,8 @@
 import { UserError } from "../errors.ts";
 import type { Argv, Host } from "../host/host.ts";
 import { runOrThrow } from "../host/run.ts";
-import { type LvName, lvPath } from "./thin/list.ts";
-import { createPlainLv } from "./thin/lvm.ts";
+import { type LvName, lvPath } from "./lvm/list.ts";
+import { createPlainLv } from "./lvm/lvm.ts";
 
 /** Returns what would make `createPool` fail or use something that exists, or undefined if there is nothing. */
 export async function whyNoPool(host: Host, pool: string, volume: LvName) {

@@ -1,8 +1,8 @@
 /** What `transferLv` builds on, resumes and refuses, on the simulator. A letter stands for a block. */
 
 import { expect, test } from "bun:test";
-import { thinFailure } from "../../../../src/storage/thin/programs.ts";
-import { digestLv, transferLv, wasWritten } from "../../../../src/storage/thin/transfer.ts";
+import { thinFailure } from "../../../../src/storage-tools/lvm/programs.ts";
+import { digestLv, transferLv, wasWritten } from "../../../../src/storage-tools/lvm/transfer.ts";
 import { WRITE_BYTES } from "../../../sim/pool-space.ts";
 import { type Simulator, simulate } from "../../../sim/simulator.ts";
 import { addThinStorage, createLv, lvOn, thinPoolOn } from "../../../sim/thin-pools.ts";

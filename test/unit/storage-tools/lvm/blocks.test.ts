@@ -2,7 +2,7 @@ import { expect, test } from "bun:test";
 import { randomBytes, randomFillSync } from "node:crypto";
 import { rmSync } from "node:fs";
 import { Readable } from "node:stream";
-import { feed, outputOf } from "../../../../src/storage/pipe.ts";
+import { feed, outputOf } from "../../../../src/storage-tools/pipe.ts";
 import { CHUNK, FilePool } from "./file-pool.ts";
 
 const MIB = 2 ** 20;

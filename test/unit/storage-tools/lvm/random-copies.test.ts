@@ -3,7 +3,7 @@
 import { expect, test } from "bun:test";
 import { createCipheriv } from "node:crypto";
 import { UserError } from "../../../../src/errors.ts";
-import { digestLv, transferLv } from "../../../../src/storage/thin/transfer.ts";
+import { digestLv, transferLv } from "../../../../src/storage-tools/lvm/transfer.ts";
 import { seededRandom } from "../../lab/fabric/seeded-random.ts";
 import { CHUNK } from "./file-pool.ts";
 import { CAPACITY, contentsOf, ThinHost, type Volume } from "./thin-host.ts";

@@ -3,7 +3,7 @@
 import { expect, test } from "bun:test";
 import { renameSync, symlinkSync } from "node:fs";
 import { run, waitFor } from "../../../../src/host/run.ts";
-import { END_USERS, READ_COUNT } from "../../../../src/storage/thin/programs.ts";
+import { END_USERS, READ_COUNT } from "../../../../src/storage-tools/lvm/programs.ts";
 import { CHUNK, FilePool } from "./file-pool.ts";
 
 /** The volumes "one" and "other" are dm-1 and dm-2, and udev's link for "one" leads to `node`. */
