@@ -1,7 +1,7 @@
 import { readFileSync } from "node:fs";
 import { join } from "node:path";
-import type { Activity } from "../src/model/activity/activity.ts";
-import { OPERATIONS, type Operation, type Verdict, verdictFor } from "../src/model/activity/rules.ts";
+import type { Activity } from "../src/activity/activity.ts";
+import { OPERATIONS, type Operation, type Verdict, verdictFor } from "../src/activity/rules.ts";
 
 /** docs/dev/mechanisms.md, with its table of activities written again from the rules. */
 export function mechanismsPage(): string {

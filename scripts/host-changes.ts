@@ -1,11 +1,11 @@
 import { readFileSync } from "node:fs";
 import { join } from "node:path";
 import { isClusterWide } from "../src/host/state-file.ts";
-import type { Installed } from "../src/model/registry/installed.ts";
-import { FILES } from "../src/model/registry/registry.ts";
-import { THIN_OBJECTS } from "../src/model/registry/thin.ts";
-import { PERMANENT_UNITS, TEMPORARY_UNITS } from "../src/model/registry/units.ts";
-import { ZFS_OBJECTS } from "../src/model/registry/zfs.ts";
+import type { Installed } from "../src/state/registry/installed.ts";
+import { FILES } from "../src/state/registry/registry.ts";
+import { THIN_OBJECTS } from "../src/state/registry/thin.ts";
+import { PERMANENT_UNITS, TEMPORARY_UNITS } from "../src/state/registry/units.ts";
+import { ZFS_OBJECTS } from "../src/state/registry/zfs.ts";
 
 /** docs/reference/host-changes.md, with its tables of units, files and ZFS objects written again from the registry. */
 export function hostChanges(): string {

@@ -5,10 +5,10 @@ import { usesSimulator } from "./in-memory.ts";
 /** Of the many tests on the simulator, these follow an owner of two default hosts. */
 export const MAIN_PATHS = [
   "test/unit/setup/two-hosts.",
-  "test/unit/guests/failover/thin.",
-  "test/unit/guests/failover/thin-return.",
-  "test/unit/guests/restore/thin/go-back.",
-  "test/unit/guests/migrate/handover.",
+  "test/unit/failover/thin.",
+  "test/unit/failover/thin-return.",
+  "test/unit/restore/thin/go-back.",
+  "test/unit/migrate/handover.",
   "test/unit/health/status-simulated.",
 ];
 
@@ -21,7 +21,7 @@ export const SLOW = [
   "test/unit/fuzz/",
   "test/unit/links/forecast/",
   "test/unit/membership/steps/renumber-cut-short.",
-  "test/unit/model/protection/give-way.",
+  "test/unit/holds/give-way.",
 ];
 
 export function isInQuickCheck(file: string): boolean {

@@ -2,9 +2,9 @@
 
 import { bootHost } from "../../lab/machines/boot.ts";
 import { shutdownHost } from "../../lab/machines/power.ts";
-import { type VersionLabel, versionTags } from "../../src/model/disks/thin/layout.ts";
 import { THIN_JOBS_FILE } from "../../src/pve/files/job-files.ts";
 import { THIN_STATES_DIR } from "../../src/pve/replication/thin-state.ts";
+import { type VersionLabel, versionTags } from "../../src/storage/thin/layout.ts";
 import { lateSchedule } from "../../test/scenarios/failovers.ts";
 import type { Fixture } from "../../test/scenarios/fixture.ts";
 

@@ -1,6 +1,6 @@
 /** Counts the IP packets that a lab host sends and receives, inside the tunnel by their source, and outside it. */
 
-import { MONITOR_PORT } from "../../src/health/monitor/peers.ts";
+import { MONITOR_PORT } from "../../src/monitor/peers.ts";
 import type { Fixture } from "../../test/scenarios/fixture.ts";
 
 /** The first match counts. DEVICE and PORT stand for both directions. */

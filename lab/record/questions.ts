@@ -1,4 +1,4 @@
-import { probesFor } from "../../src/model/inspection/node-probes.ts";
+import { probesFor } from "../../src/cluster/inspection/node-probes.ts";
 
 export type Words = readonly [string, ...string[]];
 

@@ -2,7 +2,7 @@
 
 import assert from "node:assert/strict";
 import { basename } from "node:path";
-import { partialName } from "../../src/model/disks/thin/layout.ts";
+import { partialName } from "../../src/storage/thin/layout.ts";
 import { POOL_STATUS, poolTroubles } from "../../src/storage-tools/lvm/health.ts";
 import { listThin } from "../../src/storage-tools/lvm/list.ts";
 import { createLv, removeLvs, snapshotLvs } from "../../src/storage-tools/lvm/lvm.ts";

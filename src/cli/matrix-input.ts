@@ -1,4 +1,5 @@
 import { z } from "zod";
+import { resolveNode } from "../cluster/names.ts";
 import { messageOf, UserError } from "../errors.ts";
 import { wrap } from "../format.ts";
 import { readGiven } from "../host/given-file.ts";
@@ -8,7 +9,6 @@ import { assertFewEnough, badMatrix, parseLatencyMatrix } from "../links/forecas
 import { fullMesh, type Mesh, without } from "../links/forecast/mesh.ts";
 import { type MeasuredMesh, measureMesh } from "../links/latency/measure-mesh.ts";
 import { readRoster } from "../links/latency/roster.ts";
-import { resolveNode } from "../model/names.ts";
 import type { Flags, Given } from "./command.ts";
 import { openOwnClusterReadOnly, type ReadOnlyFlags } from "./run.ts";
 import { makeScreen } from "./screen.ts";

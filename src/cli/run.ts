@@ -1,3 +1,5 @@
+import { untilTestsGiveWay } from "../activity/test-failovers.ts";
+import { type Cluster, openCluster } from "../cluster/cluster.ts";
 import { UserError } from "../errors.ts";
 import { closedGate, type Gate, openGate } from "../host/gate.ts";
 import { type Host, openHost } from "../host/host.ts";
@@ -8,8 +10,6 @@ import { pollUntil } from "../host/run.ts";
 import { lockRun, lockSettings } from "../host/run-lock.ts";
 import { APPLY_UNIT, leaveSession, leftoversOf } from "../host/session.ts";
 import type { Guide, ShownPlan, Ui } from "../host/ui.ts";
-import { type Cluster, openCluster } from "../model/cluster.ts";
-import { untilTestsGiveWay } from "../model/test-failovers.ts";
 import { VERSION } from "../version.ts";
 import type { changeFlags, Given, readOnlyFlags } from "./command.ts";
 import { guideOnTerminal } from "./guide.ts";

@@ -5,7 +5,7 @@ import type { Journal } from "../host/log.ts";
 import { readState } from "../host/state-file.ts";
 import type { Ask } from "../host/ui.ts";
 import { networkOf, overlaps, parsePrefix, TAILNET_RANGE } from "../ip.ts";
-import { NETWORK_STATE } from "../model/records/network.ts";
+import { NETWORK_STATE } from "../state/records/network.ts";
 import { HOSTED_API, openControlPlane } from "../tailnet/api/open.ts";
 import type { ControlPlane } from "../tailnet/api/server.ts";
 import { type Credential, parseCredential } from "../tailnet/keys.ts";

@@ -3,8 +3,8 @@
 import { z } from "zod";
 import { siteFlag } from "../membership/up/site.ts";
 import type { Risk } from "../membership/up/types.ts";
-import { START_WITHOUT_QUORUM, WEB } from "../model/settings/keys.ts";
-import { wordFlagFor } from "../model/settings/spelling.ts";
+import { START_WITHOUT_QUORUM, WEB } from "../state/settings/keys.ts";
+import { wordFlagFor } from "../state/settings/spelling.ts";
 import { changeFlags, type Flags, type Given } from "./command.ts";
 import { clusterName, duration, loginFlags, newHostname, riskFlag } from "./flags.ts";
 import { serviceName, tagFlag } from "./tailnet-flags.ts";

@@ -1,5 +1,6 @@
 /** Makes this host a node, with everything that follows a join. `tailmox up` and `tailmox setup` share it. */
 
+import { awayIn } from "../cluster/planned-absence.ts";
 import type { Reader } from "../host/host.ts";
 import { ownHost } from "../host/local.ts";
 import { measureAfterJoin } from "../links/bandwidth/after-join.ts";
@@ -11,10 +12,9 @@ import { moveOntoTailnet } from "../membership/lan/onto-tailnet.ts";
 import { siteAdvice } from "../membership/up/site.ts";
 import type { UpOptions, UpUi } from "../membership/up/types.ts";
 import { type UpResult, up } from "../membership/up/up.ts";
-import { awayIn } from "../model/planned-absence.ts";
-import { readLanState } from "../model/records/lan-move.ts";
 import type { ClusterStatus } from "../pve/types.ts";
 import { applyAfterJoin } from "../settings/change.ts";
+import { readLanState } from "../state/records/lan-move.ts";
 import { keepTriedKernel } from "../upgrade/index.ts";
 import { VERSION } from "../version.ts";
 import type { Given } from "./command.ts";

@@ -2,6 +2,8 @@ import { type CommandGroup, changeFlags, defineCommand, type Given, readOnlyFlag
 import { riskFlag } from "../cli/flags.ts";
 import { assertRoot, printResult } from "../cli/report-error.ts";
 import { changeHere, type Done, DRY_RUN, openOwnCluster, readOnlyJournal } from "../cli/run.ts";
+import type { Cluster } from "../cluster/cluster.ts";
+import { resolveNode } from "../cluster/names.ts";
 import { UserError } from "../errors.ts";
 import { alignColumns, seconds } from "../format.ts";
 import { openGate } from "../host/gate.ts";
@@ -17,9 +19,7 @@ import {
 import { applyShaping, undoShaping } from "../links/bandwidth/plan.ts";
 import { enterRates, measureRates } from "../links/bandwidth/rates.ts";
 import { appliedLines, undoneLines } from "../links/bandwidth/switch.ts";
-import type { Cluster } from "../model/cluster.ts";
-import { resolveNode } from "../model/names.ts";
-import { formatRate, rateFlag } from "../model/uplinks.ts";
+import { formatRate, rateFlag } from "../state/uplinks.ts";
 
 const showCommand = defineCommand({
   name: "show",

@@ -5,11 +5,11 @@ import { assertRoot, envelope } from "../cli/report-error.ts";
 import { openReadOnlyHost } from "../cli/run.ts";
 import { makeScreen, silentScreen } from "../cli/screen.ts";
 import { tagFlag } from "../cli/tailnet-flags.ts";
+import { resolvePeer } from "../cluster/names.ts";
 import { ERROR_CODES } from "../error-codes.ts";
 import { checkPeers } from "../links/check/check.ts";
 import type { CheckReport } from "../links/check/report.ts";
 import { parsePasswords } from "../links/discovery/passwords.ts";
-import { resolvePeer } from "../model/names.ts";
 import { VERSION } from "../version.ts";
 
 /**

@@ -10,14 +10,14 @@ import { closedGate, openGate } from "../host/gate.ts";
 import { outliveTerminal } from "../host/interrupt.ts";
 import { keepSecret, noJournal, openJournal, withoutSecretPart } from "../host/log.ts";
 import { lockSettings } from "../host/run-lock.ts";
-import { shortfallsOf } from "../model/parts/steps.ts";
-import { SITE } from "../model/settings/keys.ts";
-import { forNode } from "../model/settings/settings.ts";
-import { storedText } from "../model/settings/spelling.ts";
+import { shortfallsOf } from "../parts/steps.ts";
 import { type ApplyOptions, applySettings } from "../settings/apply.ts";
 import { applyNow, changeSetting } from "../settings/change.ts";
 import { listSettings, readKnownSettings, settingLines } from "../settings/list.ts";
 import { SWITCHES } from "../settings/switches.ts";
+import { SITE } from "../state/settings/keys.ts";
+import { forNode } from "../state/settings/settings.ts";
+import { storedText } from "../state/settings/spelling.ts";
 
 const listCommand = defineCommand({
   name: "list",
@@ -131,7 +131,7 @@ const applyCommand = defineCommand({
   summary: "Make all nodes match the settings now.",
   flags: {
     ...changeFlags,
-    // With these, a command asks one node (src/model/parts/steps.ts).
+    // With these, a command asks one node (src/parts/steps.ts).
     compare: ["--compare", ""],
     caller: ["--caller <NAME>", "", z.string().optional()],
     parts: ["--parts <PART...>", "", z.array(z.string()).optional()],

@@ -11,14 +11,14 @@ import {
   openOwnClusterReadOnly,
 } from "../cli/run.ts";
 import { UserError } from "../errors.ts";
-import { readLeftPoints } from "../guests/index.ts";
-import { repairCards } from "../guests/network/rewire.ts";
+import { repairCards } from "../guest-network/rewire.ts";
 import { type Diagnosis, diagnoseCluster, isSerious, repairCluster } from "../health/doctor.ts";
 import { footprintLines, readFootprint } from "../health/footprint.ts";
-import { planDismissal } from "../health/monitor/dismiss.ts";
 import { applySteps } from "../host/step.ts";
 import { agreed, type Consent } from "../host/ui.ts";
-import { MEASURE_WITHIN_MS } from "../model/versions/cost.ts";
+import { planDismissal } from "../monitor/dismiss.ts";
+import { readLeftPoints } from "../restore/index.ts";
+import { MEASURE_WITHIN_MS } from "../versions/cost.ts";
 
 export const doctorCommand = defineCommand({
   name: "doctor",

@@ -2,21 +2,21 @@ import { typedCommand } from "../cli/argv.ts";
 import { changeFlags, defineCommand } from "../cli/command.ts";
 import { riskFlag } from "../cli/flags.ts";
 import { changeHere, DRY_RUN, openOwnCluster } from "../cli/run.ts";
+import type { Cluster } from "../cluster/cluster.ts";
+import { resolveGuests, resolveNode } from "../cluster/names.ts";
 import { UserError } from "../errors.ts";
+import { type FailbackResult, failBack } from "../failover/failback/failback.ts";
+import type { Selection } from "../failover/failback/find.ts";
 import { formatGuests, wrap } from "../format.ts";
-import { type FailbackResult, failBack } from "../guests/failback/failback.ts";
-import type { Selection } from "../guests/failback/find.ts";
-import type { Cluster } from "../model/cluster.ts";
-import { resolveGuests, resolveNode } from "../model/names.ts";
-import { readFailovers } from "../model/records/failover-file.ts";
+import { readFailovers } from "../state/records/failover-file.ts";
 import {
   type FailoverRecord,
   formatSavedData,
   isOpen,
   isRestorePoint,
   shortName,
-} from "../model/records/failovers.ts";
-import { rateFlag } from "../model/uplinks.ts";
+} from "../state/records/failovers.ts";
+import { rateFlag } from "../state/uplinks.ts";
 
 export const failbackCommand = defineCommand({
   name: "failback",

@@ -11,9 +11,12 @@ import {
   openOwnCluster,
   openOwnClusterReadOnly,
 } from "../cli/run.ts";
+import type { Cluster } from "../cluster/cluster.ts";
+import { listLeftOut } from "../cluster/guests/left-out.ts";
+import { resolveGuest, resolveGuests, resolveNode } from "../cluster/names.ts";
+import { findNodeOrSite } from "../cluster/sites/arguments.ts";
 import { UserError } from "../errors.ts";
-import { formatGuests, wrap } from "../format.ts";
-import { type FailoverResult, failOver } from "../guests/failover/failover.ts";
+import { type FailoverResult, failOver } from "../failover/failover.ts";
 import {
   type FailoverOverview,
   failbackCommands,
@@ -21,23 +24,24 @@ import {
   formatMounted,
   formatWholeDisks,
   readFailoverOverview,
-} from "../guests/failover/report.ts";
-import { BOOT_MS, type TestOptions, testFailovers } from "../guests/test-failover/test-failover.ts";
-import { forgetAdjustments } from "../guests/unreplicated/forget.ts";
-import { deleteSavedData, type SavedDataOptions, showSavedData } from "../guests/unreplicated/saved-data.ts";
+} from "../failover/report.ts";
+import { BOOT_MS, type TestOptions, testFailovers } from "../failover/test-failover/test-failover.ts";
+import { forgetAdjustments } from "../failover/unreplicated/forget.ts";
+import {
+  deleteSavedData,
+  type SavedDataOptions,
+  showSavedData,
+} from "../failover/unreplicated/saved-data.ts";
+import { formatGuests, wrap } from "../format.ts";
 import { clock } from "../host/clock.ts";
 import { plain } from "../host/log.ts";
 import { usableState } from "../host/state-file.ts";
 import type { Ui } from "../host/ui.ts";
-import type { Cluster } from "../model/cluster.ts";
-import { listLeftOut } from "../model/guests/left-out.ts";
-import { resolveGuest, resolveGuests, resolveNode } from "../model/names.ts";
-import { readFailovers, readTestFailovers } from "../model/records/failover-file.ts";
-import { encodeFailover } from "../model/records/failover-format.ts";
-import { nameOf, pointNameOf } from "../model/records/failovers.ts";
-import { readHolds } from "../model/records/holds.ts";
-import { formatTestFailover, TESTS_STATE } from "../model/records/scheduled-tests.ts";
-import { findNodeOrSite } from "../model/sites/arguments.ts";
+import { readFailovers, readTestFailovers } from "../state/records/failover-file.ts";
+import { encodeFailover } from "../state/records/failover-format.ts";
+import { nameOf, pointNameOf } from "../state/records/failovers.ts";
+import { readHolds } from "../state/records/holds.ts";
+import { formatTestFailover, TESTS_STATE } from "../state/records/scheduled-tests.ts";
 
 const failoverFlags = {
   all: ["--all", "include guests that were off"],

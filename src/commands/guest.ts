@@ -1,8 +1,8 @@
 import { type CommandGroup, changeFlags, defineCommand, readOnlyFlags } from "../cli/command.ts";
 import { assertRoot, printResult } from "../cli/report-error.ts";
 import { changeHere, DRY_RUN, openOwnCluster, openOwnClusterReadOnly } from "../cli/run.ts";
-import { guestLines, listGuests } from "../guests/no-quorum/list.ts";
-import { type PowerAction, powerGuests } from "../guests/no-quorum/power.ts";
+import { guestLines, listGuests } from "../start-guests/list.ts";
+import { type PowerAction, powerGuests } from "../start-guests/power.ts";
 
 const listCommand = defineCommand({
   name: "list",

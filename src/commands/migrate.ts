@@ -3,16 +3,16 @@ import { typedCommand } from "../cli/argv.ts";
 import { changeFlags, defineCommand } from "../cli/command.ts";
 import { bridgePairs, riskFlag } from "../cli/flags.ts";
 import { type CommandContext, changeHere, type Done, DRY_RUN, openOwnCluster } from "../cli/run.ts";
+import { cardReport } from "../cluster/guests/reach.ts";
+import { resolveGuests, resolveNode } from "../cluster/names.ts";
 import { afterChanges, UserError } from "../errors.ts";
 import { formatGuests } from "../format.ts";
-import { orStaying } from "../guests/migrate/arrival.ts";
-import { planMigrations } from "../guests/migrate/migrate.ts";
-import { findMigrations, type MigrationRequest } from "../guests/migrate/plan.ts";
 import { applySteps } from "../host/step.ts";
 import { agreed } from "../host/ui.ts";
-import { cardReport } from "../model/guests/reach.ts";
-import { resolveGuests, resolveNode } from "../model/names.ts";
-import { rateFlag } from "../model/uplinks.ts";
+import { orStaying } from "../migrate/arrival.ts";
+import { planMigrations } from "../migrate/migrate.ts";
+import { findMigrations, type MigrationRequest } from "../migrate/plan.ts";
+import { rateFlag } from "../state/uplinks.ts";
 
 export const migrateCommand = defineCommand({
   name: "migrate",

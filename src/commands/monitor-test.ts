@@ -2,7 +2,7 @@ import { defineCommand, readOnlyFlags } from "../cli/command.ts";
 import { assertRoot, printResult } from "../cli/report-error.ts";
 import { openOwnClusterReadOnly } from "../cli/run.ts";
 import { counted, wrap } from "../format.ts";
-import { type ChannelTest, testAllChannels, testOwnChannels } from "../health/monitor/channel-test.ts";
+import { type ChannelTest, testAllChannels, testOwnChannels } from "../monitor/channel-test.ts";
 
 export const monitorTestCommand = defineCommand({
   name: "test",

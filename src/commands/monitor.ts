@@ -6,17 +6,17 @@ import { changeHere, DRY_RUN, openOwnCluster, openReadOnlyHost } from "../cli/ru
 import type { Screen } from "../cli/screen.ts";
 import { UserError } from "../errors.ts";
 import { counted, utcTime, wrap } from "../format.ts";
-import { testHeartbeat } from "../health/monitor/heartbeat.ts";
-import { isInstalled, pageOf, provideProgram, readDashboard } from "../health/monitor/install.ts";
-import { askView, type MonitorState, monitorState } from "../health/monitor/peers.ts";
-import { planMonitorOff, planMonitorOn } from "../health/monitor/switch.ts";
-import type { ClusterView } from "../health/monitor/view.ts";
-import { parseWebhooks, testWebhooks, type WebhookTest } from "../health/monitor/webhooks.ts";
 import { keepSecret, plain } from "../host/log.ts";
 import { waitFor } from "../host/run.ts";
 import { applySteps } from "../host/step.ts";
 import { agreed } from "../host/ui.ts";
-import { whyNoUrl } from "../model/settings/urls.ts";
+import { testHeartbeat } from "../monitor/heartbeat.ts";
+import { isInstalled, pageOf, provideProgram, readDashboard } from "../monitor/install.ts";
+import { askView, type MonitorState, monitorState } from "../monitor/peers.ts";
+import { planMonitorOff, planMonitorOn } from "../monitor/switch.ts";
+import type { ClusterView } from "../monitor/view.ts";
+import { parseWebhooks, testWebhooks, type WebhookTest } from "../monitor/webhooks.ts";
+import { whyNoUrl } from "../state/settings/urls.ts";
 import { monitorTestCommand } from "./monitor-test.ts";
 
 const onCommand = defineCommand({

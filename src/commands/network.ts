@@ -4,15 +4,15 @@ import { typedCommand } from "../cli/argv.ts";
 import { type CommandGroup, changeFlags, defineCommand, readOnlyFlags } from "../cli/command.ts";
 import { assertRoot, printResult } from "../cli/report-error.ts";
 import { changeHere, type Done, DRY_RUN, openOwnCluster, openOwnClusterReadOnly } from "../cli/run.ts";
+import { resolveGuest, resolveNode } from "../cluster/names.ts";
 import { UserError } from "../errors.ts";
-import { disableNetwork } from "../guests/network/disable.ts";
-import { enableNetwork } from "../guests/network/enable.ts";
-import { parseGivenLan } from "../guests/network/lans.ts";
-import { listNetwork } from "../guests/network/list.ts";
-import { networkLines } from "../guests/network/list-lines.ts";
-import { setAddress, setHome } from "../guests/network/set.ts";
-import { disabledLines, enabledLines } from "../guests/network/switch.ts";
-import { resolveGuest, resolveNode } from "../model/names.ts";
+import { disableNetwork } from "../guest-network/disable.ts";
+import { enableNetwork } from "../guest-network/enable.ts";
+import { parseGivenLan } from "../guest-network/lans.ts";
+import { listNetwork } from "../guest-network/list.ts";
+import { networkLines } from "../guest-network/list-lines.ts";
+import { setAddress, setHome } from "../guest-network/set.ts";
+import { disabledLines, enabledLines } from "../guest-network/switch.ts";
 
 const listCommand = defineCommand({
   name: "list",

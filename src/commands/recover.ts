@@ -2,14 +2,14 @@ import { z } from "zod";
 import { changeFlags, defineCommand } from "../cli/command.ts";
 import { riskFlag } from "../cli/flags.ts";
 import { changeHere, DRY_RUN, openOwnCluster } from "../cli/run.ts";
+import { resolveGuest } from "../cluster/names.ts";
 import { UserError } from "../errors.ts";
+import { dismissSetAside, putBackSetAside } from "../failover/after-split/set-aside-changes.ts";
 import { counted } from "../format.ts";
-import { dismissSetAside, putBackSetAside } from "../guests/after-split/set-aside-changes.ts";
 import { dismissConflicts } from "../membership/recover/dismiss.ts";
 import { renumberDuplicate } from "../membership/recover/duplicate.ts";
 import { type RecoverResult, recoverCluster } from "../membership/recover/recover.ts";
 import { backupStep } from "../membership/shared-steps.ts";
-import { resolveGuest } from "../model/names.ts";
 
 export const recoverCommand = defineCommand({
   name: "recover",

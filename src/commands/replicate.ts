@@ -12,24 +12,24 @@ import {
   openOwnCluster,
   openOwnClusterReadOnly,
 } from "../cli/run.ts";
+import { resolveGuests, resolveNode } from "../cluster/names.ts";
 import { UserError } from "../errors.ts";
 import { formatGuests, wrap } from "../format.ts";
-import { leaveOut } from "../guests/replication/leave-out.ts";
-import { readReplicaList } from "../guests/replication/list.ts";
-import { listLines } from "../guests/replication/list-lines.ts";
+import { clock } from "../host/clock.ts";
+import { quote } from "../host/ssh.ts";
+import { DEFAULT_SCHEDULE } from "../pve/replication/jobs.ts";
+import { leaveOut } from "../replication/leave-out.ts";
+import { readReplicaList } from "../replication/list.ts";
+import { listLines } from "../replication/list-lines.ts";
 import {
   type Applied,
   importSeed,
   removeReplicas,
   replicateAutomatically,
   replicateGuests,
-} from "../guests/replication/replicate.ts";
-import { clock } from "../host/clock.ts";
-import { quote } from "../host/ssh.ts";
-import { resolveGuests, resolveNode } from "../model/names.ts";
-import { REPLICATE_RATE, REPLICATE_SCHEDULE, REPLICATE_WINDOW } from "../model/settings/keys.ts";
-import { flagFor } from "../model/settings/spelling.ts";
-import { DEFAULT_SCHEDULE } from "../pve/replication/jobs.ts";
+} from "../replication/replicate.ts";
+import { REPLICATE_RATE, REPLICATE_SCHEDULE, REPLICATE_WINDOW } from "../state/settings/keys.ts";
+import { flagFor } from "../state/settings/spelling.ts";
 
 const folder = z
   .string()

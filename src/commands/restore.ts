@@ -4,19 +4,19 @@ import { changeFlags, defineCommand, type Flags, type Given } from "../cli/comma
 import { riskFlag, withSnapshotsFlag } from "../cli/flags.ts";
 import { assertRoot, envelope } from "../cli/report-error.ts";
 import { changeHere, type Done, DRY_RUN, openOwnCluster, openOwnClusterReadOnly } from "../cli/run.ts";
+import type { Cluster } from "../cluster/cluster.ts";
+import { resolveGuest } from "../cluster/names.ts";
 import { UserError } from "../errors.ts";
+import { formatMounted } from "../failover/report.ts";
 import { wrap } from "../format.ts";
-import { formatMounted } from "../guests/failover/report.ts";
-import { formatGuestsWithPoints, formatPoints, listUnsuited, pointJson } from "../guests/restore/list.ts";
-import { type RestoreResult, restore } from "../guests/restore/restore.ts";
 import { plain } from "../host/log.ts";
-import type { Cluster } from "../model/cluster.ts";
-import { resolveGuest } from "../model/names.ts";
-import { readOpenSwitches } from "../model/records/switches.ts";
-import { NO_SCHEDULE, RESTORE_POINTS } from "../model/settings/keys.ts";
-import { readSettings } from "../model/settings/settings.ts";
-import { readCosts } from "../model/versions/cost.ts";
-import { readAllVersions } from "../model/versions/list.ts";
+import { formatGuestsWithPoints, formatPoints, listUnsuited, pointJson } from "../restore/list.ts";
+import { type RestoreResult, restore } from "../restore/restore.ts";
+import { readOpenSwitches } from "../state/records/switches.ts";
+import { NO_SCHEDULE, RESTORE_POINTS } from "../state/settings/keys.ts";
+import { readSettings } from "../state/settings/settings.ts";
+import { readCosts } from "../versions/cost.ts";
+import { readAllVersions } from "../versions/list.ts";
 
 const restoreFlags = {
   list: ["--list", "list the guest's restore points"],

@@ -1,6 +1,8 @@
 import { defineCommand, readOnlyFlags } from "../cli/command.ts";
 import { assertRoot, envelope, errorEnvelope, errorLines, printResult } from "../cli/report-error.ts";
 import { openOwnClusterReadOnly } from "../cli/run.ts";
+import type { Cluster } from "../cluster/cluster.ts";
+import { formatMayFail } from "../cluster/votes.ts";
 import { alignColumns, milliseconds, timeSpan, wrap } from "../format.ts";
 import {
   historyLines,
@@ -11,7 +13,6 @@ import {
 } from "../health/figures/lines.ts";
 import type { Figures } from "../health/figures/schema.ts";
 import type { FindingReport } from "../health/finding.ts";
-import { type NodeStatus, readStatus, type StatusReport } from "../health/overview.ts";
 import { lateLines } from "../health/report.ts";
 import { siteLines } from "../health/site-loss.ts";
 import { leads, nextLines, situationLines } from "../health/situation/lines.ts";
@@ -19,8 +20,7 @@ import type { Situation } from "../health/situation/schema.ts";
 import { describeTestFailover } from "../health/test-failovers.ts";
 import { clock } from "../host/clock.ts";
 import { plain } from "../host/log.ts";
-import type { Cluster } from "../model/cluster.ts";
-import { formatMayFail } from "../model/votes.ts";
+import { type NodeStatus, readStatus, type StatusReport } from "../status/overview.ts";
 import { formatPath } from "../tailnet/cli/tailnet.ts";
 
 export const statusCommand = defineCommand({

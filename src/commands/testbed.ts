@@ -6,12 +6,12 @@ import { clusterName, duration, loginFlags, readAuthKey, riskFlag } from "../cli
 import { assertRoot, envelope } from "../cli/report-error.ts";
 import { type CommandContext, changeHere, type Done, DRY_RUN } from "../cli/run.ts";
 import { apiFlags, planeIfGiven, tagName } from "../cli/tailnet-flags.ts";
+import { resolveGuest } from "../cluster/names.ts";
 import { UserError } from "../errors.ts";
 import { alignColumns, counted } from "../format.ts";
 import type { Reader } from "../host/host.ts";
 import { type Program, programAt } from "../host/program.ts";
 import { ownProgram } from "../host/run.ts";
-import { resolveGuest } from "../model/names.ts";
 import { type CreateResult, createTestbed } from "../testbed/create.ts";
 import { type DestroyResult, destroyTestbed } from "../testbed/destroy.ts";
 import { assertSnapshotName } from "../testbed/plan.ts";

@@ -4,9 +4,9 @@ import { assertRoot } from "../cli/report-error.ts";
 import { changeHere, type Done, DRY_RUN, openReadOnlyHost } from "../cli/run.ts";
 import { formatFlags, upFlags } from "../cli/up-flags.ts";
 import { readPasswords, upHere, upOptions } from "../cli/up-here.ts";
+import { isCalled } from "../cluster/peers.ts";
 import { detailsOf, problemsOf, UserError } from "../errors.ts";
 import { counted, wrap } from "../format.ts";
-import { isInstalled } from "../health/monitor/install.ts";
 import { ownHost } from "../host/local.ts";
 import type { Journal } from "../host/log.ts";
 import { inTailnetRange } from "../ip.ts";
@@ -17,7 +17,7 @@ import type { ControllerOptions, ControllerResult } from "../membership/remote/h
 import { makeConnections, parseTargets, type Target } from "../membership/remote/ssh.ts";
 import { assertSiteHosts } from "../membership/up/site.ts";
 import type { UpResult } from "../membership/up/up.ts";
-import { isCalled } from "../model/peers.ts";
+import { isInstalled } from "../monitor/install.ts";
 import { readTailnet } from "../tailnet/cli/tailnet.ts";
 import { VERSION } from "../version.ts";
 

@@ -3,9 +3,9 @@ import { typedCommand } from "../cli/argv.ts";
 import { changeFlags, defineCommand } from "../cli/command.ts";
 import { duration, riskFlag } from "../cli/flags.ts";
 import { changeHere, DRY_RUN, openOwnCluster } from "../cli/run.ts";
+import { resolveGuests } from "../cluster/names.ts";
 import { UserError } from "../errors.ts";
 import { wrap } from "../format.ts";
-import { resolveGuests } from "../model/names.ts";
 import { upgradeTailmox } from "../upgrade/tailmox-only.ts";
 import { type UpgradeResult, upgradeCluster } from "../upgrade/upgrade.ts";
 

@@ -1,11 +1,11 @@
 /** Reports the restores and undos that have not finished, in place of the findings that follow from them. */
 
-import { type Activity, type ActivityFacts, activitiesOf } from "../model/activity/activity.ts";
-import type { GuestConfigs } from "../model/guests/guest-configs.ts";
-import { failoversOf, type InspectedCluster } from "../model/inspection/inspected.ts";
-import { isOpen } from "../model/records/failovers.ts";
-import type { SwitchSummary } from "../model/records/switches.ts";
-import { type DataSwitch, undoCommand } from "../model/records/switches.ts";
+import { type Activity, type ActivityFacts, activitiesOf } from "../activity/activity.ts";
+import type { GuestConfigs } from "../cluster/guests/guest-configs.ts";
+import { failoversOf, type InspectedCluster } from "../cluster/inspection/inspected.ts";
+import { isOpen } from "../state/records/failovers.ts";
+import type { SwitchSummary } from "../state/records/switches.ts";
+import { type DataSwitch, undoCommand } from "../state/records/switches.ts";
 import { instanceOf } from "./checks/instances.ts";
 import type { Finding } from "./finding.ts";
 

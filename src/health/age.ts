@@ -1,4 +1,4 @@
-import type { InspectedCluster, InspectedNode } from "../model/inspection/inspected.ts";
+import type { InspectedCluster, InspectedNode } from "../cluster/inspection/inspected.ts";
 import type { Finding } from "./finding.ts";
 import { isEvent } from "./kinds.ts";
 

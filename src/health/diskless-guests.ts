@@ -1,12 +1,12 @@
 import { dirname } from "node:path/posix";
-import { thinFactsOf } from "../model/disks/probed.ts";
-import { moveAdvice } from "../model/disks/unreplicated.ts";
-import type { GuestConfigs } from "../model/guests/guest-configs.ts";
-import { jobsOfGuest } from "../model/placement/checks/unreplicated.ts";
-import type { NodeFacts } from "../model/placement/node-facts.ts";
+import type { GuestConfigs } from "../cluster/guests/guest-configs.ts";
+import { jobsOfGuest } from "../placement/checks/unreplicated.ts";
+import type { NodeFacts } from "../placement/node-facts.ts";
 import type { Section } from "../pve/files/section-file.ts";
 import type { GuestSetup } from "../pve/guests/guest.ts";
 import type { ReplicationJob } from "../pve/replication/jobs.ts";
+import { thinFactsOf } from "../storage/probed.ts";
+import { moveAdvice } from "../storage/unreplicated.ts";
 import { isCloudInitName, isThin } from "../storage-tools/volume-names.ts";
 import type { Finding } from "./finding.ts";
 

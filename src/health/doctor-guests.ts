@@ -1,23 +1,23 @@
 /** The part of `tailmox doctor` that checks whether the replicated guests would start, and what failovers left out. */
 
+import type { Cluster } from "../cluster/cluster.ts";
+import type { GuestConfigs } from "../cluster/guests/guest-configs.ts";
+import { describeLeftOut, listLeftOut, readRecordedGuests } from "../cluster/guests/left-out.ts";
+import type { Inspection } from "../cluster/inspection/inspect.ts";
+import { failoversOf, type InspectedCluster } from "../cluster/inspection/inspected.ts";
+import { planSnippets } from "../cluster/replicas/snippets.ts";
 import { UserError } from "../errors.ts";
 import { clock } from "../host/clock.ts";
 import { gather } from "../host/gather.ts";
 import { mapPerNode } from "../host/limit.ts";
 import { usableState } from "../host/state-file.ts";
 import { joinResults, type StepResult } from "../host/step.ts";
-import type { Cluster } from "../model/cluster.ts";
-import type { GuestConfigs } from "../model/guests/guest-configs.ts";
-import { describeLeftOut, listLeftOut, readRecordedGuests } from "../model/guests/left-out.ts";
-import type { Inspection } from "../model/inspection/inspect.ts";
-import { failoversOf, type InspectedCluster } from "../model/inspection/inspected.ts";
-import { NODE_PROBES, parseNodeFacts } from "../model/placement/node-facts.ts";
-import { ADJUSTMENTS_STATE } from "../model/records/adjustments.ts";
-import { isOpen } from "../model/records/failovers.ts";
-import { planSnippets } from "../model/replicas/snippets.ts";
-import { knownBackups } from "../model/versions/known-backups.ts";
+import { NODE_PROBES, parseNodeFacts } from "../placement/node-facts.ts";
 import type { GuestSetup } from "../pve/guests/guest.ts";
 import { snippetsOf } from "../pve/guests/snippets.ts";
+import { ADJUSTMENTS_STATE } from "../state/records/adjustments.ts";
+import { isOpen } from "../state/records/failovers.ts";
+import { knownBackups } from "../versions/known-backups.ts";
 import { backupFindings } from "./checks/backups.ts";
 import { guestFindings } from "./checks/guests.ts";
 import { disklessFindings } from "./diskless-guests.ts";

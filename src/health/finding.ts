@@ -1,8 +1,8 @@
+import type { InspectedCluster } from "../cluster/inspection/inspected.ts";
 import type { Host } from "../host/host.ts";
 import { withDeadline } from "../host/run.ts";
 import { ensureStep, type Step, type StepResult } from "../host/step.ts";
-import type { InspectedCluster } from "../model/inspection/inspected.ts";
-import type { Problem } from "../model/problem.ts";
+import type { Problem } from "../state/problem.ts";
 
 export interface Finding extends Problem {
   /** This is set if `tailmox doctor --fix` can correct the problem without any loss. */

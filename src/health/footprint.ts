@@ -1,12 +1,12 @@
+import type { Cluster } from "../cluster/cluster.ts";
+import type { InspectedCluster } from "../cluster/inspection/inspected.ts";
 import { reasonOf } from "../errors.ts";
 import { counted, size, wrap } from "../format.ts";
 import { withDeadline } from "../host/run.ts";
-import type { Cluster } from "../model/cluster.ts";
-import { costOf, inOrder } from "../model/disks/advice.ts";
-import { archiveFootprint } from "../model/disks/archive-footprint.ts";
-import { driver } from "../model/disks/disks.ts";
-import type { FootprintItem } from "../model/disks/footprint.ts";
-import type { InspectedCluster } from "../model/inspection/inspected.ts";
+import { costOf, inOrder } from "../storage/advice.ts";
+import { archiveFootprint } from "../storage/archives/footprint.ts";
+import { driver } from "../storage/disks.ts";
+import type { FootprintItem } from "../storage/footprint.ts";
 import { isThin, poolOf, shownName } from "../storage-tools/volume-names.ts";
 import { shortPoolsOf } from "./checks/space.ts";
 import type { Finding } from "./finding.ts";

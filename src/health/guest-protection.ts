@@ -1,9 +1,10 @@
 /** What becomes of each guest if its node fails, as `replicate`, `doctor`, the dashboard and the metrics report it. */
 
+import { isScheduledVmid } from "../activity/test-failovers.ts";
 import { formatOld } from "../ages.ts";
-import type { ClusterFacts } from "../model/guests/cluster-facts.ts";
-import { type CardReport, cardReport, isReachable, whyNotReached } from "../model/guests/reach.ts";
-import { placeGuests } from "../model/placement/assess.ts";
+import type { ClusterFacts } from "../cluster/guests/cluster-facts.ts";
+import { type CardReport, cardReport, isReachable, whyNotReached } from "../cluster/guests/reach.ts";
+import { placeGuests } from "../placement/assess.ts";
 import {
   type Assessment,
   type AssessOptions,
@@ -16,16 +17,15 @@ import {
   type Verdict,
   verdictOf,
   withoutData,
-} from "../model/placement/assessment.ts";
-import { volumeItem } from "../model/placement/left-out.ts";
-import type { NodeFacts } from "../model/placement/node-facts.ts";
-import { failsOverOnlyByName } from "../model/placement/routers.ts";
-import { leftOutDisks, stepOf } from "../model/protection-plan/plan.ts";
-import type { ProtectionPlan } from "../model/protection-plan/types.ts";
-import { isScheduledVmid } from "../model/test-failovers.ts";
-import { isClone } from "../model/versions/clone-config.ts";
+} from "../placement/assessment.ts";
+import { volumeItem } from "../placement/left-out.ts";
+import type { NodeFacts } from "../placement/node-facts.ts";
+import { failsOverOnlyByName } from "../placement/routers.ts";
 import { isSet, sizeOf } from "../pve/guests/config.ts";
 import type { GuestSetup } from "../pve/guests/guest.ts";
+import { leftOutDisks, stepOf } from "../replica-plan/plan.ts";
+import type { ProtectionPlan } from "../replica-plan/types.ts";
+import { isClone } from "../versions/clone-config.ts";
 
 export interface GuestProtection {
   readonly guest: GuestSetup;

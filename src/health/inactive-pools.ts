@@ -1,11 +1,11 @@
 /** Tells `tailmox doctor` why the thin pool of a storage is not active, on a source or a target of replicas. */
 
+import type { Inspection } from "../cluster/inspection/inspect.ts";
+import { isStarting } from "../cluster/inspection/node-facts.ts";
 import { withDeadline } from "../host/run.ts";
-import { listedPoolsOf } from "../model/disks/probed.ts";
-import type { Inspection } from "../model/inspection/inspect.ts";
-import { isStarting } from "../model/inspection/node-facts.ts";
-import type { NodeFacts } from "../model/placement/node-facts.ts";
+import type { NodeFacts } from "../placement/node-facts.ts";
 import type { Section } from "../pve/files/section-file.ts";
+import { listedPoolsOf } from "../storage/probed.ts";
 import {
   activationAdvice,
   finishActivation,

@@ -1,7 +1,7 @@
 /** What the alerts need to know about each kind of finding, by its ID. */
 
-import { NODE_MOVED } from "../model/records/node-locations.ts";
-import { REPLICA_CHANGED } from "../model/records/replicas.ts";
+import { NODE_MOVED } from "../state/records/node-locations.ts";
+import { REPLICA_CHANGED } from "../state/records/replicas.ts";
 
 const STALE_REPLICA = [
   ...["replication", "replication-late", "replication-waiting", "replication-disabled", "first-copy"],

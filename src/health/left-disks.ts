@@ -1,11 +1,11 @@
 /** Compares the disks that failovers have left behind with what their nodes really have. */
 
-import type { Cluster } from "../model/cluster.ts";
-import { lookForVolume } from "../model/disks/look-for-volume.ts";
-import { diskOf, type LeftOut, shadowedDisks } from "../model/guests/left-out.ts";
-import type { AdjustmentRecord } from "../model/records/adjustments.ts";
+import type { Cluster } from "../cluster/cluster.ts";
+import { diskOf, type LeftOut, shadowedDisks } from "../cluster/guests/left-out.ts";
 import type { GuestSetup } from "../pve/guests/guest.ts";
 import { datasetOf, isShared, storageOf, zfsPoolOf } from "../pve/guests/storage.ts";
+import type { AdjustmentRecord } from "../state/records/adjustments.ts";
+import { lookForVolume } from "../storage/look-for-volume.ts";
 import { asideName } from "../storage-tools/volume-names.ts";
 import type { Finding } from "./finding.ts";
 

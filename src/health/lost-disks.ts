@@ -1,13 +1,13 @@
 /** Leads the owner from a pool that has failed on a running node to the replicas of its guests. */
 
+import type { GuestConfigs } from "../cluster/guests/guest-configs.ts";
+import type { InspectedCluster } from "../cluster/inspection/inspected.ts";
+import { isStarting } from "../cluster/inspection/node-facts.ts";
 import { formatGuests } from "../format.ts";
-import { describeLost, findLostDisks, type LostDisks, lostAdvice } from "../model/disks/lost.ts";
-import { thinFactsOf } from "../model/disks/probed.ts";
-import type { GuestConfigs } from "../model/guests/guest-configs.ts";
-import type { InspectedCluster } from "../model/inspection/inspected.ts";
-import { isStarting } from "../model/inspection/node-facts.ts";
-import type { NodeFacts } from "../model/placement/node-facts.ts";
+import type { NodeFacts } from "../placement/node-facts.ts";
 import { isSet } from "../pve/guests/config.ts";
+import { describeLost, findLostDisks, type LostDisks, lostAdvice } from "../storage/lost.ts";
+import { thinFactsOf } from "../storage/probed.ts";
 import type { Finding } from "./finding.ts";
 
 type Known = Pick<GuestConfigs, "cluster" | "guests"> & { readonly nodes: readonly NodeFacts[] };

@@ -1,19 +1,19 @@
 /** Finds the guests that a move of a disk would protect, or protect better. `setup` and `doctor --fix` offer these moves. */
 
-import type { Cluster } from "../model/cluster.ts";
-import type { GuestConfigs } from "../model/guests/guest-configs.ts";
-import { parseNodeFacts, ROOM_PROBES, readNodeFacts } from "../model/placement/node-facts.ts";
-import { fateOf } from "../model/placement/storage-fate.ts";
-import { planProtection } from "../model/protection-plan/plan.ts";
-import { whyOf } from "../model/protection-plan/wording.ts";
-import { type Move, moveNotice, moveOf, moveStep, moveTitle } from "../model/remedies/move.ts";
-import { hasNoReplicaTag } from "../model/replicas/remembered.ts";
-import { AUTO_REPLICATE } from "../model/settings/keys.ts";
-import { siteWith } from "../model/sites/sites.ts";
-import { onlineNode } from "../model/splits/online.ts";
-import { backingOf } from "../model/storages/locate.ts";
+import type { Cluster } from "../cluster/cluster.ts";
+import type { GuestConfigs } from "../cluster/guests/guest-configs.ts";
+import { hasNoReplicaTag } from "../cluster/replicas/remembered.ts";
+import { siteWith } from "../cluster/sites/sites.ts";
+import { backingOf } from "../cluster/storages/locate.ts";
+import { parseNodeFacts, ROOM_PROBES, readNodeFacts } from "../placement/node-facts.ts";
+import { type Move, moveNotice, moveOf, moveStep, moveTitle } from "../placement/remedies/move.ts";
+import { fateOf } from "../placement/storage-fate.ts";
 import { isAvailableOn, isShared, storageOf } from "../pve/guests/storage.ts";
 import { jobsOf } from "../pve/replication/jobs.ts";
+import { onlineNode } from "../quorum/splits/online.ts";
+import { planProtection } from "../replica-plan/plan.ts";
+import { whyOf } from "../replica-plan/wording.ts";
+import { AUTO_REPLICATE } from "../state/settings/keys.ts";
 import type { Finding } from "./finding.ts";
 import { assessProtection } from "./guest-protection.ts";
 import { ifSitesAreLost } from "./site-loss.ts";

@@ -4,14 +4,12 @@
  * `doctor` finds an interrupted merge again.
  */
 
+import { findHindrance } from "../activity/read.ts";
+import type { Cluster } from "../cluster/cluster.ts";
+import { CLUSTER_FILES } from "../cluster/guests/cluster-facts.ts";
+import type { InspectedCluster } from "../cluster/inspection/inspected.ts";
+import { findRenamedStorages, type RenamedStorage } from "../cluster/storages/renamed-storage.ts";
 import { reasonOf, UserError } from "../errors.ts";
-import { findHindrance } from "../model/activity/read.ts";
-import type { Cluster } from "../model/cluster.ts";
-import { CLUSTER_FILES } from "../model/guests/cluster-facts.ts";
-import type { InspectedCluster } from "../model/inspection/inspected.ts";
-import { ADJUSTMENTS_FILE } from "../model/records/adjustments.ts";
-import { FAILOVERS_FILE } from "../model/records/failover-format.ts";
-import { findRenamedStorages, type RenamedStorage } from "../model/storages/renamed-storage.ts";
 import { readPveFile } from "../pve/files/pve-files.ts";
 import { editSections, parseSections, putSections, type Section } from "../pve/files/section-file.ts";
 import { updatePveFile } from "../pve/files/write.ts";
@@ -20,6 +18,8 @@ import { configPath, readConfigFiles } from "../pve/guests/guest.ts";
 import { runningTasks } from "../pve/guests/qm.ts";
 import { extendedTo } from "../pve/guests/storage.ts";
 import { renameInBackupDefaults, withStorageIds, withStorageIdsIn } from "../pve/guests/storage-names.ts";
+import { ADJUSTMENTS_FILE } from "../state/records/adjustments.ts";
+import { FAILOVERS_FILE } from "../state/records/failover-format.ts";
 import type { Finding } from "./finding.ts";
 
 /** Call this only if /etc/pve responds. */

@@ -1,7 +1,7 @@
+import type { InspectedCluster, InspectedNode } from "../cluster/inspection/inspected.ts";
+import { votesOf, whoMayFail } from "../cluster/inspection/votes.ts";
+import { formatMayFail } from "../cluster/votes.ts";
 import { counted, wrap } from "../format.ts";
-import type { InspectedCluster, InspectedNode } from "../model/inspection/inspected.ts";
-import { votesOf, whoMayFail } from "../model/inspection/votes.ts";
-import { formatMayFail } from "../model/votes.ts";
 import { formatPlannedAbsence } from "./checks/votes.ts";
 import type { Finding } from "./finding.ts";
 

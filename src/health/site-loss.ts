@@ -1,11 +1,16 @@
 /** What the loss of each site means for quorum and for its guests, as `status` and `replicate` report it. */
 
+import type { GuestConfigs } from "../cluster/guests/guest-configs.ts";
+import {
+  type Absent,
+  type QuorumVerdict,
+  quorumWithout,
+  unknownSiteAdvice,
+} from "../cluster/sites/layout.ts";
+import { primaryNode, type Site, type Sites, siteWith } from "../cluster/sites/sites.ts";
 import { alignColumns, counted, wrap } from "../format.ts";
-import type { GuestConfigs } from "../model/guests/guest-configs.ts";
-import type { AssessOptions } from "../model/placement/assessment.ts";
-import type { NodeFacts } from "../model/placement/node-facts.ts";
-import { type Absent, type QuorumVerdict, quorumWithout, unknownSiteAdvice } from "../model/sites/layout.ts";
-import { primaryNode, type Site, type Sites, siteWith } from "../model/sites/sites.ts";
+import type { AssessOptions } from "../placement/assessment.ts";
+import type { NodeFacts } from "../placement/node-facts.ts";
 import {
   assessProtection,
   type GuestProtection,

@@ -1,11 +1,11 @@
+import type { Cluster } from "../cluster/cluster.ts";
 import { gather, type Probe } from "../host/gather.ts";
 import type { Reader } from "../host/host.ts";
 import { redact } from "../host/log.ts";
 import { unix } from "../host/unix-text.ts";
-import type { Cluster } from "../model/cluster.ts";
-import { stateProbes } from "../model/registry/clean-up.ts";
 import { LOCAL_CONF, MASTER_CONF } from "../pve/corosync/files.ts";
 import { QUORUM_QUERY, STATS_QUERY } from "../pve/corosync/runtime.ts";
+import { stateProbes } from "../state/registry/clean-up.ts";
 import { VERSION } from "../version.ts";
 import { type Diagnosis, diagnoseCluster } from "./doctor.ts";
 

@@ -1,10 +1,11 @@
 /** The last test failover, for `status`, the metrics and the alerts. */
 
 import { ageOf, formatAgo } from "../ages.ts";
+import type { InspectedCluster } from "../cluster/inspection/inspected.ts";
+import { plannedOffline } from "../cluster/inspection/votes.ts";
 import { counted } from "../format.ts";
 import { clock } from "../host/clock.ts";
-import type { InspectedCluster } from "../model/inspection/inspected.ts";
-import { plannedOffline } from "../model/inspection/votes.ts";
+import { nextRunMs } from "../pve/replication/schedule.ts";
 import {
   formatTestFailover,
   hasFoundDamage,
@@ -13,9 +14,8 @@ import {
   type ScheduledTests,
   TEST_UNIT,
   type TestResult,
-} from "../model/records/scheduled-tests.ts";
-import { NO_SCHEDULE } from "../model/settings/keys.ts";
-import { nextRunMs } from "../pve/replication/schedule.ts";
+} from "../state/records/scheduled-tests.ts";
+import { NO_SCHEDULE } from "../state/settings/keys.ts";
 import type { Finding } from "./finding.ts";
 
 /** `cluster.testFailover` of `tailmox status --json`. Times are in seconds since 1970. */

@@ -3,11 +3,11 @@
  * A disk that was added on the other side then still has its data, but no configuration names it.
  */
 
-import type { Cluster } from "../model/cluster.ts";
-import { unnamedDisks } from "../model/disks/probed.ts";
-import type { GuestConfigs } from "../model/guests/guest-configs.ts";
-import type { NodeFacts } from "../model/placement/node-facts.ts";
+import type { Cluster } from "../cluster/cluster.ts";
+import type { GuestConfigs } from "../cluster/guests/guest-configs.ts";
+import type { NodeFacts } from "../placement/node-facts.ts";
 import { readAttachedDatasets } from "../pve/guests/attached.ts";
+import { unnamedDisks } from "../storage/probed.ts";
 import type { Finding } from "./finding.ts";
 
 /** Finds such disks on the guest's own node. On any other node, the failover service saves them. */

@@ -116,7 +116,7 @@ export const TRY_PORTS = ["perl", "-e", tryPorts] as const;
  */
 export const UDP_ECHO = ["perl", "-e", udpEcho] as const;
 
-/** Prints what a node offers to guests: CPUs, memory, bridges, devices and QEMU. See src/model/placement/node-facts.ts. */
+/** Prints what a node offers to guests: CPUs, memory, bridges, devices and QEMU. See src/placement/node-facts.ts. */
 export const READ_HARDWARE = ["perl", "-e", readHardware] as const;
 
 /**
@@ -133,7 +133,7 @@ export const READ_GUEST_FILES = ["perl", "-e", readGuestFiles, "--"] as const;
 
 /**
  * Sends ARP requests from a packet socket, and prints "INDEX sent", "INDEX answer ADDRESS MAC" and "INDEX token MAC".
- * Arguments: the milliseconds to run, then the questions as src/guests/network/learn/arp.ts writes them.
+ * Arguments: the milliseconds to run, then the questions as src/guest-network/learn/arp.ts writes them.
  */
 export const ASK_ARP = ["perl", "-e", askArp, "--"] as const;
 

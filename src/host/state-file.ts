@@ -6,7 +6,7 @@ import { plain } from "./log.ts";
 
 /**
  * A file in which tailmox records something that a later run depends on. Only a missing file means that nothing is
- * recorded: one that is empty, damaged or written by a newer release is an error. All definitions are in src/model/records,
+ * recorded: one that is empty, damaged or written by a newer release is an error. All definitions are in src/state/records,
  * and each needs an entry in the registry.
  */
 export interface StateFile<T> {

@@ -1,7 +1,7 @@
 /**
  * The log of what services do while nobody is watching. A `Change` says what it does in its `action`, and the code that
  * has decided on it says why with `because`. The log is systemd's journal, which bounds its size and needs no quorum.
- * Lines of the priority "warning" become the dashboard's events (src/health/monitor/actions.ts).
+ * Lines of the priority "warning" become the dashboard's events (src/monitor/actions.ts).
  */
 
 import { AsyncLocalStorage } from "node:async_hooks";

@@ -1,5 +1,8 @@
 /** What `up`, `leave`, `remove` and `undo` do about the guest network. */
 
+import { hasNetworkService } from "../cluster/guest-network/installed.ts";
+import { homewardAdvice, readIsolatedGuests } from "../cluster/guest-network/isolated.ts";
+import { isIsolatedBridge } from "../cluster/guests/wiring.ts";
 import { UserError } from "../errors.ts";
 import { formatGuests } from "../format.ts";
 import type { Host, Reader } from "../host/host.ts";
@@ -7,19 +10,16 @@ import { PROGRAM } from "../host/programs.ts";
 import { runOrThrow } from "../host/run.ts";
 import { usableState } from "../host/state-file.ts";
 import type { Step } from "../host/step.ts";
-import { isIsolatedBridge } from "../model/guests/wiring.ts";
-import { hasNetworkService } from "../model/network/installed.ts";
-import { homewardAdvice, readIsolatedGuests } from "../model/network/isolated.ts";
-import { openState } from "../model/records/access.ts";
+import { readGuestNumbers } from "../pve/files/pve-files.ts";
+import { openState } from "../state/records/access.ts";
 import {
   isOnLan,
   NETWORK_FILE,
   NETWORK_STATE,
   type NetworkTable,
   withoutService,
-} from "../model/records/network.ts";
-import { NETWORK_UNIT } from "../model/records/network-status.ts";
-import { readGuestNumbers } from "../pve/files/pve-files.ts";
+} from "../state/records/network.ts";
+import { NETWORK_UNIT } from "../state/records/network-status.ts";
 import { planReconnection } from "./offsite-guests.ts";
 import type { Parting } from "./shared-steps.ts";
 

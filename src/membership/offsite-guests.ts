@@ -1,14 +1,14 @@
 /** Takes guests off the isolated bridges when `leave` or `undo` removes those, because they could not start otherwise. */
 
+import { findCard, isIsolated, type KnownCard, valueOn } from "../cluster/guests/wiring.ts";
 import { formatGuests } from "../format.ts";
 import type { Reader } from "../host/host.ts";
 import type { Step } from "../host/step.ts";
 import { isPrivate, overlaps, parsePrefix } from "../ip.ts";
-import { findCard, isIsolated, type KnownCard, valueOn } from "../model/guests/wiring.ts";
-import { changeSettings, type SettingChange } from "../model/records/adjustments.ts";
-import { isOnLan, type Lan, type NetworkTable } from "../model/records/network.ts";
 import { guestTitle, parseGuestConfig, withProperty } from "../pve/guests/config.ts";
 import { readConfigFiles } from "../pve/guests/guest.ts";
+import { changeSettings, type SettingChange } from "../state/records/adjustments.ts";
+import { isOnLan, type Lan, type NetworkTable } from "../state/records/network.ts";
 
 /** Where the cards go. `lan` is known only if the table is, and if it has one LAN without a VLAN tag for the node. */
 interface Destination {

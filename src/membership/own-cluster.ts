@@ -1,6 +1,6 @@
+import { readMembership } from "../cluster/membership.ts";
 import type { Reader } from "../host/host.ts";
 import { waitFor } from "../host/run.ts";
-import { readMembership } from "../model/membership.ts";
 import { readMembers } from "../pve/membership.ts";
 import type { ClusterStatus } from "../pve/types.ts";
 

@@ -1,17 +1,17 @@
+import type { Cluster } from "../cluster/cluster.ts";
+import { resolveNode } from "../cluster/names.ts";
+import { catchUpFix, STAYS_BEHIND } from "../cluster/planned-absence.ts";
+import { findNodeOrSite } from "../cluster/sites/arguments.ts";
+import { planAcceptance, readEntries, storeLocation } from "../cluster/sites/moved.ts";
+import { currentVoters, fencingWarnings, formatVoters, votesOfVoters } from "../cluster/votes.ts";
 import { applySteps, type Step } from "../host/step.ts";
 import { agreed, type Consent, type Ui } from "../host/ui.ts";
 import { isTailnetAddress } from "../ip.ts";
-import type { Cluster } from "../model/cluster.ts";
-import { resolveNode } from "../model/names.ts";
-import { catchUpFix, STAYS_BEHIND } from "../model/planned-absence.ts";
-import { PLANNED_ABSENCE_FILE, PLANNED_ABSENCE_STATE } from "../model/records/planned-absence.ts";
-import { findNodeOrSite } from "../model/sites/arguments.ts";
-import { planAcceptance, readEntries, storeLocation } from "../model/sites/moved.ts";
-import { onlineNode } from "../model/splits/online.ts";
-import { currentVoters, fencingWarnings, formatVoters, votesOfVoters } from "../model/votes.ts";
 import { HA_RESOURCES, hasHaResources } from "../pve/ha/resources.ts";
 import { findNode } from "../pve/membership.ts";
 import type { ClusterNode, ClusterStatus } from "../pve/types.ts";
+import { onlineNode } from "../quorum/splits/online.ts";
+import { PLANNED_ABSENCE_FILE, PLANNED_ABSENCE_STATE } from "../state/records/planned-absence.ts";
 import { fetchesAtBoot } from "./steps/corosync-drop-in.ts";
 import { planSmallMessages } from "./steps/message-size.ts";
 
@@ -140,7 +140,7 @@ async function planForReturn(cluster: Cluster, status: ClusterStatus): Promise<S
   );
 }
 
-/** `back` also accepts where these nodes are, so that they get data there (src/model/sites/moved.ts). */
+/** `back` also accepts where these nodes are, so that they get data there (src/cluster/sites/moved.ts). */
 async function planLocations(
   cluster: Cluster,
   named: readonly ClusterNode[],

@@ -3,6 +3,10 @@
  * quorum alone. The votes in corosync.conf are the only record of the choice.
  */
 
+import type { Cluster } from "../cluster/cluster.ts";
+import { withShownLock } from "../cluster/shown-lock.ts";
+import { type Sites, siteWith } from "../cluster/sites/sites.ts";
+import { fencingWarnings, formatVoters } from "../cluster/votes.ts";
 import { UserError } from "../errors.ts";
 import { counted } from "../format.ts";
 import type { Host } from "../host/host.ts";
@@ -10,20 +14,16 @@ import { backupPath } from "../host/host.ts";
 import { newerThere } from "../host/program.ts";
 import { applySteps, type Plan, type Step } from "../host/step.ts";
 import { agreed, type Consent, type Ui } from "../host/ui.ts";
-import type { Cluster } from "../model/cluster.ts";
-import { describeInternetWait } from "../model/no-quorum/internet-wait.ts";
-import { protectionPart } from "../model/parts/protection.ts";
-import { partSteps } from "../model/parts/steps.ts";
-import { WAIT_TAG } from "../model/records/no-quorum.ts";
-import { QDEVICE_STATE } from "../model/records/qdevice.ts";
-import { readSettings } from "../model/settings/settings.ts";
-import { withShownLock } from "../model/shown-lock.ts";
-import { type Sites, siteWith } from "../model/sites/sites.ts";
-import { fencingWarnings, formatVoters } from "../model/votes.ts";
+import { protectionPart } from "../parts/holds.ts";
+import { partSteps } from "../parts/steps.ts";
 import { parseCorosyncConf, parseSections, sectionAt, withVotes } from "../pve/corosync/conf.ts";
 import { HA_RESOURCES, hasHaResources } from "../pve/ha/resources.ts";
 import { primaryOf, withSecondVote } from "../pve/quorum.ts";
 import { sameName } from "../pve/types.ts";
+import { describeInternetWait } from "../quorum/no-quorum/internet-wait.ts";
+import { WAIT_TAG } from "../state/records/no-quorum.ts";
+import { QDEVICE_STATE } from "../state/records/qdevice.ts";
+import { readSettings } from "../state/settings/settings.ts";
 import { VERSION } from "../version.ts";
 import { setVotes } from "./qdevice/second-vote.ts";
 import { readWholeCluster } from "./qdevice/steps.ts";

@@ -1,7 +1,7 @@
 import type { Reader } from "../host/host.ts";
 import type { Step } from "../host/step.ts";
-import { hasStartUnit, removeStartUnit } from "../model/no-quorum/unit.ts";
 import { makeBackups } from "../pve/backups.ts";
+import { hasStartUnit, removeStartUnit } from "../quorum/no-quorum/unit.ts";
 
 export function backupStep(directory: string, contents = "/etc/pve"): Step {
   const title = `back up ${contents} to ${directory}`;

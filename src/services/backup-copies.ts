@@ -1,13 +1,13 @@
-/** tailmox-backup-copies.service, which src/guests/backup-copies/part.ts describes and starts. */
+/** tailmox-backup-copies.service, which src/backups/part.ts describes and starts. */
 
+import { lacksRoom, sendArchive } from "../backups/copy.ts";
+import { isSamePromise, planBackups, readCopies, recordObstacle } from "../backups/promises.ts";
+import { findWaiting, type Waiting } from "../backups/waiting.ts";
+import type { Cluster } from "../cluster/cluster.ts";
 import { obstacleOf, reasonOf } from "../errors.ts";
-import { lacksRoom, sendArchive } from "../guests/backup-copies/copy.ts";
-import { isSamePromise, planBackups, readCopies, recordObstacle } from "../guests/backup-copies/promises.ts";
-import { findWaiting, type Waiting } from "../guests/backup-copies/waiting.ts";
 import { clock } from "../host/clock.ts";
-import type { Cluster } from "../model/cluster.ts";
-import { hasCurrentFiles } from "../model/splits/current-files.ts";
-import { onlineNode } from "../model/splits/online.ts";
+import { hasCurrentFiles } from "../quorum/splits/current-files.ts";
+import { onlineNode } from "../quorum/splits/online.ts";
 
 /** A first copy can take days. After this long, it pauses whenever a smaller archive is waiting. */
 const TURN_MS = 60 * 60_000;

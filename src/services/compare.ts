@@ -1,15 +1,15 @@
-/** tailmox-compare.service. src/guests/unreplicated/holds.ts describes its place in the protection of unreplicated data. */
+/** tailmox-compare.service. src/failover/unreplicated/holds.ts describes its place in the protection of unreplicated data. */
 
+import type { Cluster } from "../cluster/cluster.ts";
 import { reasonOf, UserError } from "../errors.ts";
-import { reinstate } from "../guests/after-split/reinstate.ts";
-import { comparePass, ensureServiceRuns } from "../guests/unreplicated/holds.ts";
+import { reinstate } from "../failover/after-split/reinstate.ts";
+import { comparePass, ensureServiceRuns } from "../failover/unreplicated/holds.ts";
 import { clock } from "../host/clock.ts";
 import type { Host } from "../host/host.ts";
-import type { Cluster } from "../model/cluster.ts";
-import { replaceState } from "../model/records/access.ts";
-import { FAILOVERS_FILE } from "../model/records/failover-format.ts";
-import { type HeldGuest, HOLDS_STATE } from "../model/records/holds.ts";
-import { PUT_BACK_FILE } from "../model/records/put-back.ts";
+import { replaceState } from "../state/records/access.ts";
+import { FAILOVERS_FILE } from "../state/records/failover-format.ts";
+import { type HeldGuest, HOLDS_STATE } from "../state/records/holds.ts";
+import { PUT_BACK_FILE } from "../state/records/put-back.ts";
 
 /** Returns when no hold is left. It may be killed at any moment. */
 export async function compareHolds(cluster: Cluster): Promise<void> {

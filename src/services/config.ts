@@ -1,4 +1,4 @@
-import type { Cluster } from "../model/cluster.ts";
+import type { Cluster } from "../cluster/cluster.ts";
 import { applySettings } from "../settings/apply.ts";
 
 /** tailmox-config.service runs every part of src/settings/parts.ts. A part that fails becomes a finding, and fails no unit. */

@@ -6,23 +6,23 @@
  * - "queued": it waits for the entries before it, for its time window, or for a problem to go away.
  * - "sending", and then "handing over": the storage driver takes one step after the other, until a job takes over.
  *
- * In any stage, src/guests/replication/give-way.ts cancels the sync of a guest that has been deleted or moved.
+ * In any stage, src/replication/give-way.ts cancels the sync of a guest that has been deleted or moved.
  *
  * The service may be killed at any moment, because the driver derives each step from the disks and /etc/pve.
  */
 
+import { findHindrance } from "../activity/read.ts";
 import { ageOf } from "../ages.ts";
+import type { Cluster } from "../cluster/cluster.ts";
+import { unlessDamaged } from "../cluster/replicas/remembered.ts";
 import { messageOf, reasonOf, UserError } from "../errors.ts";
-import { followSettings, rememberJob } from "../guests/replication/auto/unattended.ts";
-import { followGuest, readChange } from "../guests/replication/give-way.ts";
-import { flushJobs, readQueue, removeQueue, writeQueue } from "../guests/replication/queue.ts";
 import { clock } from "../host/clock.ts";
-import { findHindrance } from "../model/activity/read.ts";
-import type { Cluster } from "../model/cluster.ts";
-import { driver } from "../model/disks/disks.ts";
-import type { SyncControl } from "../model/disks/replicas.ts";
-import { type InitialSync, isWithin } from "../model/records/initial-syncs.ts";
-import { unlessDamaged } from "../model/replicas/remembered.ts";
+import { followSettings, rememberJob } from "../replication/auto/unattended.ts";
+import { followGuest, readChange } from "../replication/give-way.ts";
+import { flushJobs, readQueue, removeQueue, writeQueue } from "../replication/queue.ts";
+import { type InitialSync, isWithin } from "../state/records/initial-syncs.ts";
+import { driver } from "../storage/disks.ts";
+import type { SyncControl } from "../storage/replicas.ts";
 
 /** Writes the queue to its file. */
 type Save = () => Promise<void>;

@@ -1,6 +1,6 @@
+import type { Cluster } from "../cluster/cluster.ts";
 import { runGuard } from "../membership/rollback/service.ts";
-import type { Cluster } from "../model/cluster.ts";
-import { notAsBefore } from "../model/records/join-guard.ts";
+import { notAsBefore } from "../state/records/join-guard.ts";
 
 /** tailmox-guard.service rolls back a join that has not succeeded. src/membership/rollback/arm.ts installs it. */
 export async function rollBackJoin({ here }: Cluster): Promise<void> {

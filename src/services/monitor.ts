@@ -2,11 +2,11 @@ import { readFile } from "node:fs/promises";
 import { hostname } from "node:os";
 import { join } from "node:path";
 import { messageOf } from "../errors.ts";
-import { startMonitor } from "../health/monitor/monitor.ts";
-import { mailToRoot, webhook } from "../health/monitor/notify.ts";
-import { ROUND_S, watchReader } from "../health/monitor/reader.ts";
 import { parseDuration } from "../host/duration.ts";
 import { undefinedIfMissing } from "../host/local.ts";
+import { startMonitor } from "../monitor/monitor.ts";
+import { mailToRoot, webhook } from "../monitor/notify.ts";
+import { ROUND_S, watchReader } from "../monitor/reader.ts";
 
 /** The seconds between two rounds while the cluster is changing. */
 const CHANGING_S = 3;

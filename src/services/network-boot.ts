@@ -1,16 +1,16 @@
 /**
- * During a move, a guest's configuration names the bridges of another node (src/guests/network/rewire.ts). If its node
+ * During a move, a guest's configuration names the bridges of another node (src/guest-network/rewire.ts). If its node
  * boots in that state, the guest would not start, or would start on another site's LAN. `pve-guests` therefore waits for
  * tailmox-network-boot.service.
  */
 
+import type { Cluster } from "../cluster/cluster.ts";
 import { reasonOf } from "../errors.ts";
-import { settleCards } from "../guests/network/rewire.ts";
+import { settleCards } from "../guest-network/rewire.ts";
 import { clock } from "../host/clock.ts";
-import type { Cluster } from "../model/cluster.ts";
-import { readNetwork } from "../model/records/network.ts";
 import { readConfigFiles } from "../pve/guests/guest.ts";
 import { lacksQuorum, listRunning } from "../pve/membership.ts";
+import { readNetwork } from "../state/records/network.ts";
 
 /** A node that returns has quorum a moment before its /etc/pve is current. */
 const CATCH_UP_MS = 2_000;

@@ -1,20 +1,20 @@
 /**
- * tailmox-network.service. In src/guests/network/, watch.ts follows the cluster, derive-layout.ts decides what this node
+ * tailmox-network.service. In src/guest-network/, watch.ts follows the cluster, derive-layout.ts decides what this node
  * has to do, and rounds.ts does it. The service may be killed at any moment: bridges, gateways and routes outlive it, so
  * guests do not notice.
  */
 
+import type { Cluster } from "../cluster/cluster.ts";
 import { reasonOf } from "../errors.ts";
-import { Rounds } from "../guests/network/rounds.ts";
-import { withdrawRoutes } from "../guests/network/routes.ts";
-import { removeOwnUnit, removeRoutesAndLayout } from "../guests/network/unit.ts";
-import { Upkeep } from "../guests/network/upkeep.ts";
-import { ClusterWatcher, type Observation } from "../guests/network/watch.ts";
+import { Rounds } from "../guest-network/rounds.ts";
+import { withdrawRoutes } from "../guest-network/routes.ts";
+import { removeOwnUnit, removeRoutesAndLayout } from "../guest-network/unit.ts";
+import { Upkeep } from "../guest-network/upkeep.ts";
+import { ClusterWatcher, type Observation } from "../guest-network/watch.ts";
 import { clock } from "../host/clock.ts";
 import { usableState } from "../host/state-file.ts";
-import type { Cluster } from "../model/cluster.ts";
-import { NETWORK_STATE, withoutService } from "../model/records/network.ts";
-import { NETWORK_STATUS } from "../model/records/network-status.ts";
+import { NETWORK_STATE, withoutService } from "../state/records/network.ts";
+import { NETWORK_STATUS } from "../state/records/network-status.ts";
 
 /** A node that returns has quorum a moment before its /etc/pve is current, so one look is not enough to uninstall. */
 const DISMISSAL_MS = 10_000;

@@ -1,34 +1,34 @@
-/** tailmox-restore-points.service, which src/guests/restore/scheduled/part.ts describes and starts. */
+/** tailmox-restore-points.service, which src/restore/scheduled/part.ts describes and starts. */
 
+import type { Cluster } from "../cluster/cluster.ts";
+import { RoomError } from "../cluster/storages/space.ts";
 import { obstacleOf, reasonOf } from "../errors.ts";
 import { timeStamp } from "../format.ts";
-import { measureSavedData } from "../guests/restore/saved-space.ts";
-import { readDuties, retentionIn } from "../guests/restore/scheduled/duties.ts";
-import { expire, listExpired, mayExpire } from "../guests/restore/scheduled/expiry.ts";
+import { clock } from "../host/clock.ts";
+import { waitFor } from "../host/run.ts";
+import { because, routinely } from "../host/unattended.ts";
+import { attempt, forgetAttempts, nodeObstacle, type Setback } from "../parts/runner.ts";
+import { settingsToStore } from "../pve/guests/snapshots.ts";
+import { hasCurrentFiles, untilMembershipChanges } from "../quorum/splits/current-files.ts";
+import { measureSavedData } from "../restore/saved-space.ts";
+import { readDuties, retentionIn } from "../restore/scheduled/duties.ts";
+import { expire, listExpired, mayExpire } from "../restore/scheduled/expiry.ts";
 import {
   needsPoint,
   type PointGuest,
   readAgain,
   readGuests,
   volumesToTake,
-} from "../guests/restore/scheduled/guests.ts";
-import { guestObstacle, IS_BUSY, lackOfSpace, lacks } from "../guests/restore/scheduled/obstacles.ts";
-import { deleteUnusedConfigs, prune } from "../guests/restore/scheduled/prune.ts";
-import { repair } from "../guests/restore/scheduled/repair.ts";
-import { POINT_RETRIES } from "../guests/restore/scheduled/troubles.ts";
-import { clock } from "../host/clock.ts";
-import { waitFor } from "../host/run.ts";
-import { because, routinely } from "../host/unattended.ts";
-import type { Cluster } from "../model/cluster.ts";
-import { driver } from "../model/disks/disks.ts";
-import { attempt, forgetAttempts, nodeObstacle, type Setback } from "../model/parts/runner.ts";
-import { nameOf } from "../model/records/failovers.ts";
-import { type Trouble, taskName } from "../model/records/restore-points.ts";
-import { deleteSavedConfig, readSavedConfig, saveConfig } from "../model/records/saved-configs.ts";
-import { readSettings } from "../model/settings/settings.ts";
-import { hasCurrentFiles, untilMembershipChanges } from "../model/splits/current-files.ts";
-import { RoomError } from "../model/storages/space.ts";
-import { settingsToStore } from "../pve/guests/snapshots.ts";
+} from "../restore/scheduled/guests.ts";
+import { guestObstacle, IS_BUSY, lackOfSpace, lacks } from "../restore/scheduled/obstacles.ts";
+import { deleteUnusedConfigs, prune } from "../restore/scheduled/prune.ts";
+import { repair } from "../restore/scheduled/repair.ts";
+import { POINT_RETRIES } from "../restore/scheduled/troubles.ts";
+import { nameOf } from "../state/records/failovers.ts";
+import { type Trouble, taskName } from "../state/records/restore-points.ts";
+import { deleteSavedConfig, readSavedConfig, saveConfig } from "../state/records/saved-configs.ts";
+import { readSettings } from "../state/settings/settings.ts";
+import { driver } from "../storage/disks.ts";
 
 /** The command that has chosen the setting is still running when the unit starts. */
 const COMMAND_MS = 60_000;

@@ -15,7 +15,7 @@ export async function runService(entry: Entry): Promise<number> {
     if ("loadUnprivileged" in entry) return await (await entry.loadUnprivileged())();
     assertRoot();
     if (entry.locksSettings) await (await import("../host/run-lock.ts")).lockSettings();
-    const { openCluster } = await import("../model/cluster.ts");
+    const { openCluster } = await import("../cluster/cluster.ts");
     const serve = await entry.load();
     const journal = entry.logsToFile ? openLog() : noJournal;
     await serve(

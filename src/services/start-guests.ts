@@ -2,7 +2,7 @@
  * tailmox-start-guests.service starts the covered guests of a node that boots without quorum, in their start order.
  *
  * 1. The guests that the node needs for its connection start at once. If such a start fails, it is repeated.
- * 2. The others wait for contact with the other nodes (src/guests/no-quorum/internet.ts), and briefly for quorum, because
+ * 2. The others wait for contact with the other nodes (src/start-guests/internet.ts), and briefly for quorum, because
  *    only a start with quorum applies pending changes and is sure of the guest's node.
  * 3. As soon as there is quorum, Proxmox's `pve-guests` takes over. It leaves running guests alone.
  * 4. `pve-guests` gives up if quorum is lost again, so this watches until it has ended, and starts what it has left.
@@ -11,43 +11,37 @@
  * internet, this starts the guests that it needs for its connection, whether they are covered or not.
  *
  * Whatever the owner has put before `pve-guests`, or has done to keep it from running, also holds here
- * (src/guests/no-quorum/boot-order.ts).
+ * (src/start-guests/boot-order.ts).
  */
 
+import type { Cluster } from "../cluster/cluster.ts";
 import { reasonOf } from "../errors.ts";
-import {
-  QUORUM_WAIT_MS,
-  readPreparations,
-  readProxmoxStart,
-  readUrgent,
-} from "../guests/no-quorum/boot-order.ts";
-import { unfitError } from "../guests/no-quorum/fit.ts";
-import { awaitInternet, readInternetWait } from "../guests/no-quorum/internet.ts";
-import {
-  askNodes,
-  type NodeView,
-  type Witnesses,
-  watchNodes,
-  whyNotNow,
-} from "../guests/no-quorum/witnesses.ts";
 import { clock } from "../host/clock.ts";
 import type { Reader } from "../host/host.ts";
 import { mapPerNode } from "../host/limit.ts";
 import { commandFailed, runOrThrow, waitFor } from "../host/run.ts";
 import { because } from "../host/unattended.ts";
 import { unix } from "../host/unix-text.ts";
-import type { Cluster } from "../model/cluster.ts";
-import { isCovered } from "../model/no-quorum/coverage.ts";
-import { allowGuests, whyModuleUnfit, withModule } from "../model/no-quorum/module.ts";
-import { GUESTS_UNIT } from "../model/records/no-quorum.ts";
-import { START_WITHOUT_QUORUM } from "../model/settings/keys.ts";
-import { readSettings } from "../model/settings/settings.ts";
-import { hasCurrentFiles } from "../model/splits/current-files.ts";
 import { isSet, startupOf } from "../pve/guests/config.ts";
 import { byBootOrder, type GuestSetup } from "../pve/guests/guest.ts";
 import { order } from "../pve/guests/guests.ts";
 import { readGuestProcesses } from "../pve/guests/processes.ts";
 import { lacksQuorum, listRunning, readMembers } from "../pve/membership.ts";
+import { isCovered } from "../quorum/no-quorum/coverage.ts";
+import { allowGuests, whyModuleUnfit, withModule } from "../quorum/no-quorum/module.ts";
+import { hasCurrentFiles } from "../quorum/splits/current-files.ts";
+import {
+  QUORUM_WAIT_MS,
+  readPreparations,
+  readProxmoxStart,
+  readUrgent,
+} from "../start-guests/boot-order.ts";
+import { unfitError } from "../start-guests/fit.ts";
+import { awaitInternet, readInternetWait } from "../start-guests/internet.ts";
+import { askNodes, type NodeView, type Witnesses, watchNodes, whyNotNow } from "../start-guests/witnesses.ts";
+import { GUESTS_UNIT } from "../state/records/no-quorum.ts";
+import { START_WITHOUT_QUORUM } from "../state/settings/keys.ts";
+import { readSettings } from "../state/settings/settings.ts";
 
 /** Time enough for a node on the same LAN to answer. */
 const ASK_MS = 5_000;

@@ -1,16 +1,11 @@
 /** tailmox-sync-VMID.service is one run of a job on LVM-thin. It records the result, also for the command that waits for it. */
 
+import type { Cluster } from "../cluster/cluster.ts";
+import { RoomError } from "../cluster/storages/space.ts";
 import { reasonOf, UserError } from "../errors.ts";
 import { clock } from "../host/clock.ts";
 import { pollUntil } from "../host/run.ts";
 import { routinely } from "../host/unattended.ts";
-import type { Cluster } from "../model/cluster.ts";
-import { syncOnce } from "../model/disks/thin/run.ts";
-import type { SendOptions } from "../model/disks/thin/send.ts";
-import { fateOf } from "../model/disks/thin/service/follow.ts";
-import { queuedSync } from "../model/disks/thin/turn.ts";
-import { isBeingHandedOver } from "../model/records/migration.ts";
-import { RoomError } from "../model/storages/space.ts";
 import { lacksQuorum } from "../pve/membership.ts";
 import { guestOfJob, type ReplicationJob } from "../pve/replication/jobs.ts";
 import { nextRunMs } from "../pve/replication/schedule.ts";
@@ -21,6 +16,11 @@ import {
   type ThinState,
   updateThinState,
 } from "../pve/replication/thin-state.ts";
+import { isBeingHandedOver } from "../state/records/migration.ts";
+import { syncOnce } from "../storage/thin/run.ts";
+import type { SendOptions } from "../storage/thin/send.ts";
+import { fateOf } from "../storage/thin/service/follow.ts";
+import { queuedSync } from "../storage/thin/turn.ts";
 
 /** How long a command's run waits for a task of Proxmox, or for a node that has just booted. */
 const BUSY_MS = 120_000;

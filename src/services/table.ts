@@ -1,11 +1,11 @@
 /**
  * The command lines with which systemd and the package start tailmox. tailmox-NAME.service begins in NAME.ts, and
- * src/model/registry/units.ts names the source of every other unit. A line never changes, because nodes of different
+ * src/state/registry/units.ts names the source of every other unit. A line never changes, because nodes of different
  * releases write and start units on each other. Each service loads only its own modules, to save CPU time and memory.
  */
 
 import { OLD_COMMANDS } from "../cli/aliases.ts";
-import type { Cluster } from "../model/cluster.ts";
+import type { Cluster } from "../cluster/cluster.ts";
 
 export type Entry =
   | {
@@ -30,7 +30,7 @@ export const SERVICES: Readonly<Record<string, Entry>> = {
   "copy --now JOB": { load: async () => (await import("./sync.ts")).runJobNow },
   "copy --backups": { load: async () => (await import("./backup-copies.ts")).copyBackups },
   "copy --before-backup JOB": {
-    load: async () => (await import("../guests/backup-copies/hook.ts")).admitBackup,
+    load: async () => (await import("../backups/hook.ts")).admitBackup,
   },
   "guard restore": { load: async () => (await import("./guard.ts")).rollBackJoin, logsToFile: true },
   "guard rename": { load: async () => (await import("./rename.ts")).continueRename, logsToFile: true },
@@ -43,17 +43,17 @@ export const SERVICES: Readonly<Record<string, Entry>> = {
   "takeover --service": { load: async () => (await import("./takeover.ts")).serveFailovers },
   "failover --scheduled run": { load: async () => (await import("./test-failover.ts")).runScheduledTests },
   "failover --scheduled clean-up": {
-    load: async () => (await import("../guests/scheduled-tests/leftovers.ts")).deleteLeftovers,
+    load: async () => (await import("../failover/scheduled-tests/leftovers.ts")).deleteLeftovers,
   },
   // The timer of earlier releases runs this until tailmox-config.service has removed it.
-  "copy --snippets": { load: async () => (await import("../model/replicas/snippets.ts")).updateSnippets },
+  "copy --snippets": { load: async () => (await import("../cluster/replicas/snippets.ts")).updateSnippets },
 
   // The package's scripts run these. `copyProgram`, `leave` and `undo` do so too, while they hold the run lock.
-  "config apply --updated": { load: async () => (await import("../model/parts/timer.ts")).startAfterUpdate },
-  "guest --check": { load: async () => (await import("../guests/no-quorum/fit.ts")).checkAfterUpdate },
-  "network --uninstall": { load: async () => (await import("../guests/network/disable.ts")).uninstallHere },
+  "config apply --updated": { load: async () => (await import("../parts/timer.ts")).startAfterUpdate },
+  "guest --check": { load: async () => (await import("../start-guests/fit.ts")).checkAfterUpdate },
+  "network --uninstall": { load: async () => (await import("../guest-network/disable.ts")).uninstallHere },
   "copy --backups --uninstall": {
-    load: async () => (await import("../guests/backup-copies/part.ts")).withdrawHere,
+    load: async () => (await import("../backups/part.ts")).withdrawHere,
   },
   // postrm asks with this whether the installed release knows the timer.
   "config apply --updated --dry-run": { load: async () => async () => undefined },

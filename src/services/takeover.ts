@@ -1,14 +1,14 @@
-import { readWorkingAlone, workAlone } from "../guests/failover/alone.ts";
-import { findUnfinished, finishFailover } from "../guests/failover/finish.ts";
-import { readRun, SERVICE } from "../guests/failover/handover.ts";
-import { readOwnRecords, watchNode } from "../guests/unreplicated/service.ts";
+import type { Cluster } from "../cluster/cluster.ts";
+import { readWorkingAlone, workAlone } from "../failover/alone.ts";
+import { findUnfinished, finishFailover } from "../failover/finish.ts";
+import { readRun, SERVICE } from "../failover/handover.ts";
+import { readOwnRecords, watchNode } from "../failover/unreplicated/service.ts";
 import { clock } from "../host/clock.ts";
 import { removeService } from "../host/service.ts";
 import { because } from "../host/unattended.ts";
-import type { Cluster } from "../model/cluster.ts";
 
 /**
- * tailmox-takeover.service takes each record that this node owns through the stages that src/guests/failover/failover.ts
+ * tailmox-takeover.service takes each record that this node owns through the stages that src/failover/failover.ts
  * describes, and removes its own unit when none is open. It may be killed at any moment, because it reads its next
  * action from ZFS and /etc/pve.
  */

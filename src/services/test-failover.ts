@@ -1,12 +1,16 @@
-/** tailmox-test-failover.service, which src/guests/scheduled-tests/part.ts describes and starts. */
+/** tailmox-test-failover.service, which src/failover/scheduled-tests/part.ts describes and starts. */
 
+import { findHindrance } from "../activity/read.ts";
+import { isScheduledVmid } from "../activity/test-failovers.ts";
+import type { Cluster } from "../cluster/cluster.ts";
+import { readClusterFacts } from "../cluster/guests/cluster-facts.ts";
 import { messageOf, UserError } from "../errors.ts";
-import type { Planned } from "../guests/failover/plan/place.ts";
-import { lackOfStorage, whyNotRestored } from "../guests/scheduled-tests/backups.ts";
-import { withComparison } from "../guests/scheduled-tests/compare.ts";
-import { findArrived, queueArrived } from "../guests/scheduled-tests/first-test.ts";
-import { deleteLeftovers } from "../guests/scheduled-tests/leftovers.ts";
-import { clusterObstacle, lackOfRoom, shortage } from "../guests/scheduled-tests/obstacles.ts";
+import type { Planned } from "../failover/plan/place.ts";
+import { lackOfStorage, whyNotRestored } from "../failover/scheduled-tests/backups.ts";
+import { withComparison } from "../failover/scheduled-tests/compare.ts";
+import { findArrived, queueArrived } from "../failover/scheduled-tests/first-test.ts";
+import { deleteLeftovers } from "../failover/scheduled-tests/leftovers.ts";
+import { clusterObstacle, lackOfRoom, shortage } from "../failover/scheduled-tests/obstacles.ts";
 import {
   beginRound,
   dutiesOf,
@@ -16,14 +20,15 @@ import {
   recordResults,
   resultOf,
   sortOut,
-} from "../guests/scheduled-tests/round.ts";
-import { BOOT_MS, type GuestResult, testGuest } from "../guests/test-failover/test-failover.ts";
+} from "../failover/scheduled-tests/round.ts";
+import { BOOT_MS, type GuestResult, testGuest } from "../failover/test-failover/test-failover.ts";
 import { clock } from "../host/clock.ts";
 import { withDeadline } from "../host/run.ts";
 import { routinely } from "../host/unattended.ts";
-import { findHindrance } from "../model/activity/read.ts";
-import type { Cluster } from "../model/cluster.ts";
-import { readClusterFacts } from "../model/guests/cluster-facts.ts";
+import { findSetup, type GuestSetup, readSetup } from "../pve/guests/guest.ts";
+import { listRunning } from "../pve/membership.ts";
+import { syncNode } from "../pve/publish-address.ts";
+import { hasCurrentFiles, untilMembershipChanges } from "../quorum/splits/current-files.ts";
 import {
   FIRST_SCHEDULED_VMID,
   type QueuedTest,
@@ -31,12 +36,7 @@ import {
   TESTS_STATE,
   type TestResult,
   testResultOf,
-} from "../model/records/scheduled-tests.ts";
-import { hasCurrentFiles, untilMembershipChanges } from "../model/splits/current-files.ts";
-import { isScheduledVmid } from "../model/test-failovers.ts";
-import { findSetup, type GuestSetup, readSetup } from "../pve/guests/guest.ts";
-import { listRunning } from "../pve/membership.ts";
-import { syncNode } from "../pve/publish-address.ts";
+} from "../state/records/scheduled-tests.ts";
 
 /** Returns when this node has nothing left to test, or has to wait. */
 export async function runScheduledTests(cluster: Cluster): Promise<void> {

@@ -3,17 +3,17 @@
  * for a schedule of a minute, and for a pool that is filling. Its loops are independent, because /etc/pve and LVM can each hang.
  */
 
+import type { Cluster } from "../cluster/cluster.ts";
 import { reasonOf } from "../errors.ts";
 import { clock } from "../host/clock.ts";
 import { removeService } from "../host/service.ts";
-import type { Cluster } from "../model/cluster.ts";
-import { poolSampler } from "../model/disks/thin/service/sample.ts";
-import { Scheduler } from "../model/disks/thin/service/scheduler.ts";
-import { PoolWatcher } from "../model/disks/thin/service/watch.ts";
-import { hasThinWork, THIN_SERVICE } from "../model/parts/thin.ts";
-import { replaceState } from "../model/records/access.ts";
-import { THIN_POOLS_STATE } from "../model/records/thin-pools.ts";
 import { readMembers } from "../pve/membership.ts";
+import { replaceState } from "../state/records/access.ts";
+import { THIN_POOLS_STATE } from "../state/records/thin-pools.ts";
+import { hasThinWork, THIN_SERVICE } from "../storage/thin/part.ts";
+import { poolSampler } from "../storage/thin/service/sample.ts";
+import { Scheduler } from "../storage/thin/service/scheduler.ts";
+import { PoolWatcher } from "../storage/thin/service/watch.ts";
 
 /** A command installs the service before there is anything to watch. */
 const UNUSED_MS = 60 * 60_000;

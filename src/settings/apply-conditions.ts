@@ -1,14 +1,14 @@
 /** Decides whether a node may apply the settings now. Each reason completes the sentence "It waits, because ...". */
 
+import type { Cluster } from "../cluster/cluster.ts";
+import { hasProtection } from "../holds/install.ts";
 import type { Reader } from "../host/host.ts";
-import type { Cluster } from "../model/cluster.ts";
-import { commandAmong } from "../model/parts/runner.ts";
-import { hasProtection } from "../model/protection/protection.ts";
-import { isJoining } from "../model/records/join-guard.ts";
-import { LEAVE_STATE } from "../model/records/leave.ts";
-import { onlineNodes } from "../model/splits/online.ts";
+import { commandAmong } from "../parts/runner.ts";
 import { LOCAL_CONF } from "../pve/corosync/files.ts";
 import { readMembers } from "../pve/membership.ts";
+import { onlineNodes } from "../quorum/splits/online.ts";
+import { isJoining } from "../state/records/join-guard.ts";
+import { LEAVE_STATE } from "../state/records/leave.ts";
 
 /** The package may also be installed on a standalone host, or only to run `doctor`. Nothing is set up there. */
 export async function followsSettings(here: Reader): Promise<boolean> {

@@ -8,6 +8,7 @@
  *   verify  The next plan must have no steps.
  */
 
+import { type Cluster, openCluster } from "../cluster/cluster.ts";
 import { messageOf, UserError } from "../errors.ts";
 import { clock } from "../host/clock.ts";
 import type { Host } from "../host/host.ts";
@@ -16,14 +17,13 @@ import { maskedAmong } from "../host/mask.ts";
 import type { RunResult } from "../host/run.ts";
 import { usableState } from "../host/state-file.ts";
 import { resultText } from "../host/step.ts";
-import { type Cluster, openCluster } from "../model/cluster.ts";
-import type { Part, PartPlan, PartStep } from "../model/parts/part.ts";
-import { replaceState } from "../model/records/access.ts";
-import { APPLIED_STATE, type Applied, type PartReport } from "../model/records/applied.ts";
-import { nextText } from "../model/records/unknown-fields.ts";
-import { parseSettings, readSettings, type Settings } from "../model/settings/settings.ts";
-import { hasCurrentFiles, untilMembershipChanges } from "../model/splits/current-files.ts";
+import type { Part, PartPlan, PartStep } from "../parts/part.ts";
 import type { ClusterConfig } from "../pve/nodes.ts";
+import { hasCurrentFiles, untilMembershipChanges } from "../quorum/splits/current-files.ts";
+import { replaceState } from "../state/records/access.ts";
+import { APPLIED_STATE, type Applied, type PartReport } from "../state/records/applied.ts";
+import { nextText } from "../state/records/unknown-fields.ts";
+import { parseSettings, readSettings, type Settings } from "../state/settings/settings.ts";
 import { followsSettings, whyBusy, whyNoQuorum } from "./apply-conditions.ts";
 import { PARTS } from "./parts.ts";
 

@@ -1,9 +1,10 @@
 /** `tailmox config set`, `config unset` and `config apply`. */
 
+import type { Cluster } from "../cluster/cluster.ts";
+import { siteChanges } from "../cluster/sites/names.ts";
 import { obstacleOf, UserError } from "../errors.ts";
 import { applySteps, type Step } from "../host/step.ts";
 import { agreed, type Consent, type Ui } from "../host/ui.ts";
-import type { Cluster } from "../model/cluster.ts";
 import {
   applyOnAll,
   askAllNodes,
@@ -11,10 +12,9 @@ import {
   type NodeReport,
   resultOfReports,
   settingSteps,
-} from "../model/parts/steps.ts";
-import { SITE } from "../model/settings/keys.ts";
-import { readSettings, type Setting, type SettingChange } from "../model/settings/settings.ts";
-import { siteChanges } from "../model/sites/names.ts";
+} from "../parts/steps.ts";
+import { SITE } from "../state/settings/keys.ts";
+import { readSettings, type Setting, type SettingChange } from "../state/settings/settings.ts";
 import { whyNoQuorum } from "./apply-conditions.ts";
 import { PARTS } from "./parts.ts";
 

@@ -1,12 +1,12 @@
 /** Lists the settings of a cluster for `tailmox config`. */
 
+import type { Cluster } from "../cluster/cluster.ts";
 import { UserError } from "../errors.ts";
 import { wrap } from "../format.ts";
 import { plain } from "../host/log.ts";
-import type { Cluster } from "../model/cluster.ts";
-import { SETTINGS } from "../model/settings/keys.ts";
-import { readSettings, type Setting, type Settings } from "../model/settings/settings.ts";
 import { noCluster } from "../pve/membership.ts";
+import { SETTINGS } from "../state/settings/keys.ts";
+import { readSettings, type Setting, type Settings } from "../state/settings/settings.ts";
 import type { KnownSetting } from "./change.ts";
 import { SWITCHES } from "./switches.ts";
 

@@ -1,27 +1,20 @@
-import {
-  backupCopiesPart,
-  networkPart,
-  networkServicePart,
-  nodeLansPart,
-  replacedDisksPart,
-  replicationPart,
-  restorePointsPart,
-  savedSpacePart,
-  servicesPart,
-  startPart,
-  testFailoverPart,
-} from "../guests/index.ts";
-import { monitorFilesPart, monitorPart } from "../health/index.ts";
+import { releaseSteps } from "../activity/pauses.ts";
+import { backupCopiesPart } from "../backups/index.ts";
+import { replacedDisksPart, servicesPart, testFailoverPart } from "../failover/index.ts";
+import { networkPart, networkServicePart, nodeLansPart } from "../guest-network/index.ts";
 import { shapingPart } from "../links/index.ts";
 import { corosyncPart, renewalPart, webPart } from "../membership/index.ts";
-import { releaseSteps } from "../model/activity/pauses.ts";
-import { transferLimitPart, zfsSamplesPart } from "../model/disks/disks.ts";
-import { masksPart } from "../model/parts/masks.ts";
-import type { Part } from "../model/parts/part.ts";
-import { protectionPart } from "../model/parts/protection.ts";
-import { thinPart } from "../model/parts/thin.ts";
-import { COPIES_UNIT } from "../model/records/backup-copies.ts";
-import { NETWORK_UNIT } from "../model/records/network-status.ts";
+import { monitorFilesPart, monitorPart } from "../monitor/index.ts";
+import { protectionPart } from "../parts/holds.ts";
+import { masksPart } from "../parts/masks.ts";
+import type { Part } from "../parts/part.ts";
+import { replicationPart } from "../replication/index.ts";
+import { restorePointsPart, savedSpacePart } from "../restore/index.ts";
+import { startPart } from "../start-guests/index.ts";
+import { COPIES_UNIT } from "../state/records/backup-copies.ts";
+import { NETWORK_UNIT } from "../state/records/network-status.ts";
+import { transferLimitPart, zfsSamplesPart } from "../storage/disks.ts";
+import { thinPart } from "../storage/thin/part.ts";
 import { backupListingPart } from "./parts/backup-listing.ts";
 import { backupJobsPart } from "./parts/backups.ts";
 import { needsPart } from "./parts/boot-needs.ts";

@@ -4,14 +4,14 @@
  */
 
 import { z } from "zod";
-import { switchNetwork } from "../guests/index.ts";
+import type { Cluster } from "../cluster/cluster.ts";
+import { switchNetwork } from "../guest-network/index.ts";
 import type { Consent, Ui } from "../host/ui.ts";
 import { isShapingOn, switchShaping } from "../links/index.ts";
 import { readPrimarySite, setPrimarySite } from "../membership/index.ts";
-import type { Cluster } from "../model/cluster.ts";
-import { readNetwork } from "../model/records/network.ts";
-import { onOrOff } from "../model/settings/keys.ts";
-import type { Setting } from "../model/settings/settings.ts";
+import { readNetwork } from "../state/records/network.ts";
+import { onOrOff } from "../state/settings/keys.ts";
+import type { Setting } from "../state/settings/settings.ts";
 import { parseValue } from "./change.ts";
 
 interface Switch extends Setting {

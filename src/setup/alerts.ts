@@ -2,6 +2,9 @@
 
 import { messageOf, UserError } from "../errors.ts";
 import { counted } from "../format.ts";
+import { keepSecret } from "../host/log.ts";
+import { applySteps, type Step } from "../host/step.ts";
+import { agreed } from "../host/ui.ts";
 import {
   dashboardUrl,
   hasMonitor,
@@ -13,12 +16,9 @@ import {
   testHeartbeat,
   testMessage,
   testWebhooks,
-} from "../health/index.ts";
-import { keepSecret } from "../host/log.ts";
-import { applySteps, type Step } from "../host/step.ts";
-import { agreed } from "../host/ui.ts";
-import { HEARTBEAT, HEARTBEAT_COVERS, MONITOR, WEBHOOKS } from "../model/settings/keys.ts";
-import { whyNoUrl } from "../model/settings/urls.ts";
+} from "../monitor/index.ts";
+import { HEARTBEAT, HEARTBEAT_COVERS, MONITOR, WEBHOOKS } from "../state/settings/keys.ts";
+import { whyNoUrl } from "../state/settings/urls.ts";
 import type { Setup, Stage } from "./stage.ts";
 
 export const alertsStage: Stage = {

@@ -6,16 +6,16 @@ import {
   type PlannedBackup,
   planBackups,
   previewCopies,
-} from "../guests/index.ts";
+} from "../backups/index.ts";
 import { applySteps, type Step } from "../host/step.ts";
 import { agreed } from "../host/ui.ts";
-import { settingSteps } from "../model/parts/steps.ts";
-import { STOP_TAG } from "../model/records/backup-copies.ts";
-import { BACKUP_COPIES } from "../model/settings/keys.ts";
+import { settingSteps } from "../parts/steps.ts";
 import { editPveFile } from "../pve/files/write.ts";
 import { parseGuestConfig, tagsOf } from "../pve/guests/config.ts";
 import { withSettings } from "../pve/guests/edit-config.ts";
 import { configPath, type GuestSetup } from "../pve/guests/guest.ts";
+import { STOP_TAG } from "../state/records/backup-copies.ts";
+import { BACKUP_COPIES } from "../state/settings/keys.ts";
 import type { Facts, Setup } from "./stage.ts";
 
 export async function offerCopies(

@@ -3,19 +3,19 @@
  * owner has switched that off, the stage only gives advice.
  */
 
+import { type Outlook, type PlannedBackup, planBackups, previewCopies } from "../backups/index.ts";
+import { type ClusterFacts, readClusterFacts } from "../cluster/guests/cluster-facts.ts";
+import { backingOf, isAtSiteOf } from "../cluster/storages/locate.ts";
 import { formatGuests, wrap } from "../format.ts";
-import { type Outlook, type PlannedBackup, planBackups, previewCopies } from "../guests/index.ts";
 import { quote } from "../host/ssh.ts";
-import { type ClusterFacts, readClusterFacts } from "../model/guests/cluster-facts.ts";
-import { planProtection, stepOf } from "../model/protection-plan/plan.ts";
-import type { ProtectionPlan } from "../model/protection-plan/types.ts";
-import { STOP_TAG } from "../model/records/backup-copies.ts";
-import { AUTO_REPLICATE, BACKUP_COPIES } from "../model/settings/keys.ts";
-import { backingOf, isAtSiteOf } from "../model/storages/locate.ts";
 import { holdsBackups } from "../pve/guests/backups.ts";
 import type { GuestSetup } from "../pve/guests/guest.ts";
 import { isAvailableOn } from "../pve/guests/storage.ts";
 import type { ClusterConfig } from "../pve/nodes.ts";
+import { planProtection, stepOf } from "../replica-plan/plan.ts";
+import type { ProtectionPlan } from "../replica-plan/types.ts";
+import { STOP_TAG } from "../state/records/backup-copies.ts";
+import { AUTO_REPLICATE, BACKUP_COPIES } from "../state/settings/keys.ts";
 import { offerCopies } from "./backup-copies.ts";
 import { replicationStage } from "./replication.ts";
 import { atOneSite, type Facts, type Protected, type Setup, type Stage, type StageState } from "./stage.ts";

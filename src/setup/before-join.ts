@@ -3,10 +3,7 @@
 import { reasonOf, UserError } from "../errors.ts";
 import { formatGuests } from "../format.ts";
 import type { Host } from "../host/host.ts";
-import { blockingDisks, leftOutDisks, planProtection, stepOf } from "../model/protection-plan/plan.ts";
-import type { ProtectionPlan } from "../model/protection-plan/types.ts";
-import { describeObstacles, formatLeftOut, MAY_HANG } from "../model/protection-plan/wording.ts";
-import { moveOf } from "../model/remedies/move.ts";
+import { moveOf } from "../placement/remedies/move.ts";
 import { withSetting } from "../pve/files/section-file.ts";
 import { isThinStorage } from "../pve/files/thin-storages.ts";
 import { guestTitle } from "../pve/guests/config.ts";
@@ -15,6 +12,9 @@ import { isConfiguredFor } from "../pve/guests/storage.ts";
 import { readNodeName } from "../pve/node.ts";
 import { type ClusterConfig, readClusterConfig } from "../pve/nodes.ts";
 import type { ClusterStatus } from "../pve/types.ts";
+import { blockingDisks, leftOutDisks, planProtection, stepOf } from "../replica-plan/plan.ts";
+import type { ProtectionPlan } from "../replica-plan/types.ts";
+import { describeObstacles, formatLeftOut, MAY_HANG } from "../replica-plan/wording.ts";
 import { thinObstacles } from "../storage-tools/lvm/support.ts";
 
 interface Side extends Pick<ClusterConfig, "storages" | "homes" | "jobs"> {

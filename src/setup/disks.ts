@@ -1,17 +1,17 @@
 /** Offers the changes to disks and pools that give more guests a replica. It runs before the other stages are planned. */
 
+import type { Cluster } from "../cluster/cluster.ts";
+import { readClusterFacts } from "../cluster/guests/cluster-facts.ts";
+import { isSameSite } from "../cluster/sites/sites.ts";
 import { formatGuests } from "../format.ts";
 import { readMoves } from "../health/index.ts";
 import { applySteps, type Step } from "../host/step.ts";
 import { agreed } from "../host/ui.ts";
-import type { Cluster } from "../model/cluster.ts";
-import { readClusterFacts } from "../model/guests/cluster-facts.ts";
-import { blockingDisks, planProtection } from "../model/protection-plan/plan.ts";
-import { convertStep } from "../model/remedies/convert.ts";
-import { moveNotice, moveStep } from "../model/remedies/move.ts";
-import { AUTO_REPLICATE } from "../model/settings/keys.ts";
-import { isSameSite } from "../model/sites/sites.ts";
+import { convertStep } from "../placement/remedies/convert.ts";
+import { moveNotice, moveStep } from "../placement/remedies/move.ts";
 import { readSetups } from "../pve/guests/guest.ts";
+import { blockingDisks, planProtection } from "../replica-plan/plan.ts";
+import { AUTO_REPLICATE } from "../state/settings/keys.ts";
 import type { Facts, Stage } from "./stage.ts";
 
 export const REPLACE_POOL = "replace-pool";

@@ -1,12 +1,12 @@
 /** The stage that lets guests keep their address at another site. */
 
+import type { Cluster } from "../cluster/cluster.ts";
 import { UserError } from "../errors.ts";
 import { counted, formatGuests } from "../format.ts";
-import { discoverOwnLans, enableNetwork, readApprovedSubnets } from "../guests/index.ts";
+import { discoverOwnLans, enableNetwork, readApprovedSubnets } from "../guest-network/index.ts";
 import { contains } from "../ip.ts";
-import type { Cluster } from "../model/cluster.ts";
-import { NETWORK_STATE, readNetwork } from "../model/records/network.ts";
 import { openNodes } from "../pve/nodes.ts";
+import { NETWORK_STATE, readNetwork } from "../state/records/network.ts";
 import { DEFAULT_TAG, readTailnet } from "../tailnet/cli/tailnet.ts";
 import { checkGuestPolicy } from "../tailnet/policy/on-nodes.ts";
 import { atOneSite, type Facts, type Setup, type Stage } from "./stage.ts";

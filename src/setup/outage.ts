@@ -1,12 +1,13 @@
 /** The last lines of `tailmox setup`: what to type in an outage, and whether the owner can log in to type it. */
 
+import { readLoginProblems } from "../cluster/access/root-login.ts";
+import { readFirewall } from "../cluster/access/tailnet-rules.ts";
+import type { Cluster } from "../cluster/cluster.ts";
 import { obstacleOf, reasonOf } from "../errors.ts";
 import { alignColumns, counted, listed, wrap } from "../format.ts";
-import { type OutagePlan, outageCommands, readOutagePlans } from "../health/index.ts";
-import { readLoginProblems } from "../model/access/root-login.ts";
-import { readFirewall } from "../model/access/tailnet-rules.ts";
-import type { Cluster } from "../model/cluster.ts";
+import { type OutagePlan, outageCommands } from "../health/index.ts";
 import { lockedOut } from "../pve/firewall.ts";
+import { readOutagePlans } from "../status/index.ts";
 import { readTailnet, type TailnetNode } from "../tailnet/cli/tailnet.ts";
 import { admittedOnTcp } from "../tailnet/policy/on-nodes.ts";
 

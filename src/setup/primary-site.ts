@@ -1,7 +1,7 @@
 /** Gives the first host's site the deciding vote, for two nodes whose owner has no QDevice host. */
 
+import type { Cluster } from "../cluster/cluster.ts";
 import { readPrimarySite, setPrimarySite } from "../membership/index.ts";
-import type { Cluster } from "../model/cluster.ts";
 import type { Stage } from "./stage.ts";
 
 export const primarySiteStage: Stage = {

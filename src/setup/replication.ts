@@ -1,15 +1,15 @@
 /** Switches on automatic replication. */
 
+import type { Cluster } from "../cluster/cluster.ts";
+import { hasNoReplicaTag } from "../cluster/replicas/remembered.ts";
+import { canReplicate, nodesWithThin, nodesWithZfs } from "../cluster/storages/kinds.ts";
 import { counted, formatGuests } from "../format.ts";
-import { replicateAutomatically } from "../guests/index.ts";
-import type { Cluster } from "../model/cluster.ts";
-import { readUplinks } from "../model/records/bandwidth.ts";
-import { hasNoReplicaTag } from "../model/replicas/remembered.ts";
-import { AUTO_REPLICATE, REPLICATE_THIN } from "../model/settings/keys.ts";
-import { canReplicate, nodesWithThin, nodesWithZfs } from "../model/storages/kinds.ts";
-import { ASSUMED_MBIT } from "../model/transfers/decide.ts";
-import { needsRate } from "../model/transfers/link.ts";
-import { expectedRate, formatRate, rateFlag } from "../model/uplinks.ts";
+import { replicateAutomatically } from "../replication/index.ts";
+import { readUplinks } from "../state/records/bandwidth.ts";
+import { AUTO_REPLICATE, REPLICATE_THIN } from "../state/settings/keys.ts";
+import { expectedRate, formatRate, rateFlag } from "../state/uplinks.ts";
+import { ASSUMED_MBIT } from "../storage/admission/decide.ts";
+import { needsRate } from "../storage/admission/link.ts";
 import { isThin } from "../storage-tools/volume-names.ts";
 import { atOneSite, type Facts, type Protected, type Setup, type Stage, type StageState } from "./stage.ts";
 

@@ -1,6 +1,12 @@
 /** The stages that consist of a setting. */
 
-import { planBackups, wouldTestAny } from "../guests/index.ts";
+import { planBackups } from "../backups/index.ts";
+import { formatLayout } from "../cluster/sites/layout.ts";
+import { defaultName, isDefaultName, siteChanges } from "../cluster/sites/names.ts";
+import { canReplicate, nodesWithZfs } from "../cluster/storages/kinds.ts";
+import { wouldTestAny } from "../failover/index.ts";
+import { sameName } from "../pve/types.ts";
+import { changeSettings } from "../settings/index.ts";
 import {
   AUTO_REPLICATE,
   BACKUP_COPIES,
@@ -9,13 +15,8 @@ import {
   SITE,
   START_WITHOUT_QUORUM,
   TEST_FAILOVER,
-} from "../model/settings/keys.ts";
-import type { Setting, SettingChange } from "../model/settings/settings.ts";
-import { formatLayout } from "../model/sites/layout.ts";
-import { defaultName, isDefaultName, siteChanges } from "../model/sites/names.ts";
-import { canReplicate, nodesWithZfs } from "../model/storages/kinds.ts";
-import { sameName } from "../pve/types.ts";
-import { changeSettings } from "../settings/index.ts";
+} from "../state/settings/keys.ts";
+import type { Setting, SettingChange } from "../state/settings/settings.ts";
 import { lackingStorage } from "./replication.ts";
 import type { Facts, Setup, Stage, StageState } from "./stage.ts";
 

@@ -1,17 +1,17 @@
 /** What the stages of `tailmox setup` have in common. A stage only strings together the steps of other features. */
 
+import type { Cluster } from "../cluster/cluster.ts";
+import { readClusterFacts } from "../cluster/guests/cluster-facts.ts";
+import type { Sites } from "../cluster/sites/sites.ts";
 import type { UserError } from "../errors.ts";
-import { type GuestRow, listWithSites } from "../guests/index.ts";
 import { clock } from "../host/clock.ts";
 import type { Host } from "../host/host.ts";
 import type { Consent, Guide, Ui } from "../host/ui.ts";
-import type { Cluster } from "../model/cluster.ts";
-import { readClusterFacts } from "../model/guests/cluster-facts.ts";
-import { failsOverUnasked } from "../model/placement/selection.ts";
-import { isRecentBackup } from "../model/protection-plan/backup-age.ts";
-import { readSettings, type Settings } from "../model/settings/settings.ts";
-import type { Sites } from "../model/sites/sites.ts";
+import { failsOverUnasked } from "../placement/selection.ts";
 import type { GuestSetup } from "../pve/guests/guest.ts";
+import { isRecentBackup } from "../replica-plan/backup-age.ts";
+import { type GuestRow, listWithSites } from "../replication/index.ts";
+import { readSettings, type Settings } from "../state/settings/settings.ts";
 import type { ControlPlane } from "../tailnet/api/server.ts";
 import type { Features } from "../tailnet/policy/needs.ts";
 

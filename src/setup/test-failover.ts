@@ -1,25 +1,25 @@
 /** Ends the setup with a test failover of every site, once its guests have a replica or a backup. */
 
+import type { Cluster } from "../cluster/cluster.ts";
+import { ADDS_ID_RANGES } from "../cluster/replicas/id-maps.ts";
+import { siteWith } from "../cluster/sites/sites.ts";
 import { UserError } from "../errors.ts";
-import { counted, formatGuests } from "../format.ts";
 import {
   BOOT_MS,
   CLONES_ARE_ISOLATED,
   MISSING_DATA,
   requestFirstTest,
   testFailovers,
-} from "../guests/index.ts";
+} from "../failover/index.ts";
+import { counted, formatGuests } from "../format.ts";
 import { pollUntil } from "../host/run.ts";
 import { applySteps, type Step } from "../host/step.ts";
 import { agreed } from "../host/ui.ts";
-import type { Cluster } from "../model/cluster.ts";
-import { readTestFailovers } from "../model/records/failover-file.ts";
-import { sendingMs } from "../model/records/initial-syncs.ts";
-import { NO_TEST_TAG, newestResults, TESTS_STATE } from "../model/records/scheduled-tests.ts";
-import { ADDS_ID_RANGES } from "../model/replicas/id-maps.ts";
-import { REPLICATE_RATE, REPLICATE_WINDOW } from "../model/settings/keys.ts";
-import { siteWith } from "../model/sites/sites.ts";
 import { hasTag } from "../pve/guests/config.ts";
+import { readTestFailovers } from "../state/records/failover-file.ts";
+import { sendingMs } from "../state/records/initial-syncs.ts";
+import { NO_TEST_TAG, newestResults, TESTS_STATE } from "../state/records/scheduled-tests.ts";
+import { REPLICATE_RATE, REPLICATE_WINDOW } from "../state/settings/keys.ts";
 import { alertsStage } from "./alerts.ts";
 import { needsOwner, slowestRate } from "./replication.ts";
 import { type Facts, type Protected, readFacts, type Setup, type Stage } from "./stage.ts";

@@ -2,17 +2,17 @@
 
 import { listed, size } from "../format.ts";
 import { isShapingOn } from "../links/index.ts";
-import { readUplinks } from "../model/records/bandwidth.ts";
+import { changeSettings } from "../settings/index.ts";
+import { readUplinks } from "../state/records/bandwidth.ts";
 import {
   AUTO_REPLICATE,
   BACKUP_COPIES,
   NODE_TRANSFER_LIMIT,
   REPLICATE_RATE,
   TRANSFER_LIMIT,
-} from "../model/settings/keys.ts";
-import { forNode, type Settings } from "../model/settings/settings.ts";
-import { expectedRate, formatRate, SLOW_MBIT, type Uplinks } from "../model/uplinks.ts";
-import { changeSettings } from "../settings/index.ts";
+} from "../state/settings/keys.ts";
+import { forNode, type Settings } from "../state/settings/settings.ts";
+import { expectedRate, formatRate, SLOW_MBIT, type Uplinks } from "../state/uplinks.ts";
 import { atOneSite, type Facts, type Setup, type Stage } from "./stage.ts";
 
 interface Proposal {

@@ -36,7 +36,7 @@ export const STORAGE_PROBES = {
   nodeThin: { argv: [...LIST_REPLICATED_LVS, ...LIST_THIN.slice(1)], seconds: 30 },
 } as const satisfies Record<string, Probe>;
 
-/** A part that could not be read is undefined. src/model/disks/probed.ts finds a guest's replicas in these facts. */
+/** A part that could not be read is undefined. src/storage/probed.ts finds a guest's replicas in these facts. */
 export interface StorageFacts {
   /** Every dataset of the imported pools. */
   readonly datasets: ReadonlyMap<string, DatasetFacts> | undefined;

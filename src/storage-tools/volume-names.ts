@@ -1,4 +1,4 @@
-/** The names of volumes, as "POOL/NAME". src/model/registry/zfs.ts says what each of ours is for. */
+/** The names of volumes, as "POOL/NAME". src/state/registry/zfs.ts says what each of ours is for. */
 
 import { basename, dirname } from "node:path/posix";
 

@@ -1,10 +1,10 @@
+import { readMembership } from "../cluster/membership.ts";
 import { UserError } from "../errors.ts";
 import { counted } from "../format.ts";
 import type { Host } from "../host/host.ts";
 import { concurrently, poll } from "../host/run.ts";
 import { applySteps, type Step } from "../host/step.ts";
 import { agreed, type Consent, type Ui } from "../host/ui.ts";
-import { readMembership } from "../model/membership.ts";
 import { readLocalNode } from "../pve/node.ts";
 import { awaitGuest, publicRootKey, rootKey } from "./guest.ts";
 import { authorizeKey, giveIdentity, type Identity, readIdentity, sharedIdentities } from "./identity.ts";

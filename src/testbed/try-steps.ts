@@ -1,5 +1,7 @@
 import { basename } from "node:path";
 import { z } from "zod";
+import { PUBLISHES_HOSTNAME } from "../cluster/access/web-interface.ts";
+import { readMembership } from "../cluster/membership.ts";
 import { afterChanges, UserError } from "../errors.ts";
 import type { Host } from "../host/host.ts";
 import { parseJson } from "../host/json.ts";
@@ -9,8 +11,6 @@ import { PROGRAM } from "../host/programs.ts";
 import { concurrently } from "../host/run.ts";
 import type { Step } from "../host/step.ts";
 import type { Consent } from "../host/ui.ts";
-import { PUBLISHES_HOSTNAME } from "../model/access/web-interface.ts";
-import { readMembership } from "../model/membership.ts";
 import type { ControlPlane } from "../tailnet/api/server.ts";
 import { trustEachOther } from "./create.ts";
 import { assertNoForeignDevices, recordDevice, taggedPeers } from "./devices.ts";

@@ -1,8 +1,8 @@
 import { z } from "zod";
+import { isGuestCalled } from "../cluster/names.ts";
 import { UserError } from "../errors.ts";
 import type { Host, Reader } from "../host/host.ts";
 import { parseJson } from "../host/json.ts";
-import { isGuestCalled } from "../model/names.ts";
 import {
   type Power,
   readPower,

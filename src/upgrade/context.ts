@@ -1,6 +1,6 @@
+import type { Cluster } from "../cluster/cluster.ts";
 import type { Gate } from "../host/gate.ts";
 import type { Ui } from "../host/ui.ts";
-import type { Cluster } from "../model/cluster.ts";
 
 export type UpgradeUi = Ui & { readonly gate: Gate };
 

@@ -1,13 +1,13 @@
+import type { Cluster } from "../cluster/cluster.ts";
+import { readClusterFacts } from "../cluster/guests/cluster-facts.ts";
 import { UserError } from "../errors.ts";
 import { formatGuests } from "../format.ts";
 import type { Host } from "../host/host.ts";
 import { assertNotStopped } from "../host/interrupt.ts";
 import { mapPerNode } from "../host/limit.ts";
 import { poll, waitFor } from "../host/run.ts";
-import type { Cluster } from "../model/cluster.ts";
-import { readClusterFacts } from "../model/guests/cluster-facts.ts";
-import { assessGuest } from "../model/placement/assess.ts";
-import { readNodeFacts } from "../model/placement/node-facts.ts";
+import { assessGuest } from "../placement/assess.ts";
+import { readNodeFacts } from "../placement/node-facts.ts";
 import { startupOf } from "../pve/guests/config.ts";
 import type { GuestSetup } from "../pve/guests/guest.ts";
 import type { Work } from "./context.ts";

@@ -4,10 +4,11 @@
  * beforehand, which freezes the node's services under every policy. The next boot thaws them, and HA starts the guests
  * even if tailmox is not run again (docs/dev/facts/proxmox.md#reboots).
  */
+
+import type { Cluster } from "../cluster/cluster.ts";
 import { UserError } from "../errors.ts";
 import type { Host, Reader } from "../host/host.ts";
 import { type Failure, poll } from "../host/run.ts";
-import type { Cluster } from "../model/cluster.ts";
 import type { GuestSetup } from "../pve/guests/guest.ts";
 import { leftToHa } from "../pve/ha/status.ts";
 

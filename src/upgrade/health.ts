@@ -1,11 +1,11 @@
+import type { Cluster } from "../cluster/cluster.ts";
+import type { InspectedCluster } from "../cluster/inspection/inspected.ts";
+import { inspectedPrimary, plannedOffline, votesOf } from "../cluster/inspection/votes.ts";
 import { combined, UserError } from "../errors.ts";
 import { diagnose, type Finding } from "../health/index.ts";
 import { assertNotStopped } from "../host/interrupt.ts";
 import { poll } from "../host/run.ts";
-import type { Cluster } from "../model/cluster.ts";
-import type { InspectedCluster } from "../model/inspection/inspected.ts";
-import { inspectedPrimary, plannedOffline, votesOf } from "../model/inspection/votes.ts";
-import { UNFIT_PROBLEM } from "../model/records/no-quorum.ts";
+import { UNFIT_PROBLEM } from "../state/records/no-quorum.ts";
 import type { Work } from "./context.ts";
 
 /** The findings that a restart does not make worse. Some of them are caused by a restart, or fixed by an update. */

@@ -8,8 +8,8 @@ import { type BootChoice, NEXT_BOOT_PIN, readBootChoices, UNPIN } from "../host/
 import type { Host, Reader, Writer } from "../host/host.ts";
 import { type Failure, runOrThrow } from "../host/run.ts";
 import { readState } from "../host/state-file.ts";
-import { writeState } from "../model/records/access.ts";
-import { type KernelTrial, TRIAL_STATE } from "../model/records/upgrade.ts";
+import { writeState } from "../state/records/access.ts";
+import { type KernelTrial, TRIAL_STATE } from "../state/records/upgrade.ts";
 
 const TOOL = "/usr/sbin/proxmox-boot-tool";
 

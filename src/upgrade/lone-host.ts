@@ -1,16 +1,16 @@
 /** Updates and reboots a host that has no other node, so that neither quorum nor replicas have to be considered. */
 
+import { readMembership } from "../cluster/membership.ts";
 import { obstacleOf, reasonOf } from "../errors.ts";
 import { counted, listed } from "../format.ts";
 import type { Host } from "../host/host.ts";
 import { readState } from "../host/state-file.ts";
 import type { Step } from "../host/step.ts";
 import type { Progress } from "../host/ui.ts";
-import { readMembership } from "../model/membership.ts";
-import { BOOT_ID } from "../model/records/join-guard.ts";
-import { TRIAL_STATE } from "../model/records/upgrade.ts";
 import { changeRepositories, planRepositories, type RepositoryChanges } from "../pve/repositories.ts";
 import { isAlone } from "../pve/types.ts";
+import { BOOT_ID } from "../state/records/join-guard.ts";
+import { TRIAL_STATE } from "../state/records/upgrade.ts";
 import { installUpdates, isInstalling } from "./install.ts";
 import { beginTrial, endTrial, readKernels } from "./kernel.ts";
 import { assertNoPendingNetwork } from "./network.ts";

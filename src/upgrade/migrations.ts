@@ -1,15 +1,15 @@
+import type { Cluster } from "../cluster/cluster.ts";
+import type { InspectedCluster } from "../cluster/inspection/inspected.ts";
+import { plannedOffline } from "../cluster/inspection/votes.ts";
 import { reasonOf, UserError } from "../errors.ts";
+import type { Host } from "../host/host.ts";
 import {
   findMigrations,
   isMovedByTailmox,
   type Migration,
   type MigrationRequest,
   planMigrations,
-} from "../guests/index.ts";
-import type { Host } from "../host/host.ts";
-import type { Cluster } from "../model/cluster.ts";
-import type { InspectedCluster } from "../model/inspection/inspected.ts";
-import { plannedOffline } from "../model/inspection/votes.ts";
+} from "../migrate/index.ts";
 import { snapshotNames } from "../pve/guests/config.ts";
 import { keepsUids, UID_SINCE } from "../pve/guests/uid.ts";
 import type { Work } from "./context.ts";

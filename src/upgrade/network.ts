@@ -1,5 +1,7 @@
 /** Decides whether a node will reach the cluster again after a reboot (docs/dev/facts/proxmox.md#reboots). */
 
+import type { InspectedCluster } from "../cluster/inspection/inspected.ts";
+import { inspectedSiteOf } from "../cluster/inspection/sites.ts";
 import { UserError } from "../errors.ts";
 import { lastLines } from "../format.ts";
 import { needsTailnetForQuorum } from "../health/index.ts";
@@ -7,8 +9,6 @@ import type { Reader } from "../host/host.ts";
 import { TRY_CONNECT } from "../host/programs.ts";
 import { isSameLan } from "../host/same-lan.ts";
 import { endpointOf } from "../ip.ts";
-import type { InspectedCluster } from "../model/inspection/inspected.ts";
-import { inspectedSiteOf } from "../model/inspection/sites.ts";
 import { readTailnet } from "../tailnet/cli/tailnet.ts";
 
 const INTERFACES = "/etc/network/interfaces";

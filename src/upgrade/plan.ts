@@ -1,9 +1,9 @@
+import type { Cluster } from "../cluster/cluster.ts";
+import type { InspectedCluster } from "../cluster/inspection/inspected.ts";
+import { inspectedPrimary } from "../cluster/inspection/votes.ts";
 import type { UserError } from "../errors.ts";
 import { counted, formatGuests } from "../format.ts";
-import type { Cluster } from "../model/cluster.ts";
-import type { InspectedCluster } from "../model/inspection/inspected.ts";
-import { inspectedPrimary } from "../model/inspection/votes.ts";
-import type { UpgradeCheckpoint } from "../model/records/upgrade.ts";
+import type { UpgradeCheckpoint } from "../state/records/upgrade.ts";
 import { VERSION } from "../version.ts";
 import { planCephWait } from "./ceph.ts";
 import type { RiskName } from "./context.ts";

@@ -4,21 +4,21 @@
  * the user presses Ctrl-C, the guests are started again and the node stays up.
  */
 
+import { activitiesOf } from "../activity/activity.ts";
+import { readActivityFacts } from "../activity/read.ts";
+import { hindranceTo, refuseFor } from "../activity/rules.ts";
+import type { Cluster } from "../cluster/cluster.ts";
+import type { NeededGuest } from "../cluster/guests/boot-needs.ts";
+import type { InspectedCluster } from "../cluster/inspection/inspected.ts";
+import { plannedOffline } from "../cluster/inspection/votes.ts";
 import { reasonOf, UserError } from "../errors.ts";
 import { formatGuests, lastLines } from "../format.ts";
 import type { Host } from "../host/host.ts";
 import { assertNotStopped } from "../host/interrupt.ts";
 import { pollUntil } from "../host/run.ts";
 import { runTransient } from "../host/transient.ts";
-import { activitiesOf } from "../model/activity/activity.ts";
-import { readActivityFacts } from "../model/activity/read.ts";
-import { hindranceTo, refuseFor } from "../model/activity/rules.ts";
-import type { Cluster } from "../model/cluster.ts";
-import type { NeededGuest } from "../model/guests/boot-needs.ts";
-import type { InspectedCluster } from "../model/inspection/inspected.ts";
-import { plannedOffline } from "../model/inspection/votes.ts";
-import type { UpgradeCheckpoint } from "../model/records/upgrade.ts";
 import type { GuestSetup } from "../pve/guests/guest.ts";
+import type { UpgradeCheckpoint } from "../state/records/upgrade.ts";
 import { untilCephAgrees } from "./ceph.ts";
 import type { Work } from "./context.ts";
 import { shutDown, start } from "./guests.ts";

@@ -1,7 +1,7 @@
 import { UserError } from "../errors.ts";
-import { updateState } from "../model/records/access.ts";
-import { UPGRADE_RECORD, UPGRADE_STATE, type UpgradeCheckpoint } from "../model/records/upgrade.ts";
 import { syncDisk } from "../pve/publish-address.ts";
+import { updateState } from "../state/records/access.ts";
+import { UPGRADE_RECORD, UPGRADE_STATE, type UpgradeCheckpoint } from "../state/records/upgrade.ts";
 import type { Run, Work } from "./context.ts";
 import { SETTLE_MS } from "./health.ts";
 

@@ -1,9 +1,9 @@
 import { reasonOf, UserError } from "../errors.ts";
 import { clock } from "../host/clock.ts";
 import { assertNotStopped } from "../host/interrupt.ts";
-import { driver } from "../model/disks/disks.ts";
 import type { ClusterConfig } from "../pve/nodes.ts";
 import { jobsOf, kindOfJob } from "../pve/replication/jobs.ts";
+import { driver } from "../storage/disks.ts";
 import type { Work } from "./context.ts";
 
 /** The enabled jobs from and to a node, except those with an end on one of the `offline` nodes. */

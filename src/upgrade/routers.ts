@@ -3,23 +3,23 @@
  * so it leaves both to the node's own shutdown and boot (docs/howto/upgrade.md#a-router-or-dns-server-that-runs-as-a-guest).
  */
 
+import { type NeededGuest, neededAmong } from "../cluster/guests/boot-needs.ts";
+import { inspectedNeeds } from "../cluster/guests/probed-needs.ts";
+import { readNeeds } from "../cluster/guests/read-needs.ts";
+import type { InspectedCluster } from "../cluster/inspection/inspected.ts";
+import { inspectedSiteOf, inspectedSites } from "../cluster/inspection/sites.ts";
+import { votesOf } from "../cluster/inspection/votes.ts";
 import { UserError } from "../errors.ts";
 import type { Host, Reader } from "../host/host.ts";
-import { type NeededGuest, neededAmong } from "../model/guests/boot-needs.ts";
-import { inspectedNeeds } from "../model/guests/probed-needs.ts";
-import { readNeeds } from "../model/guests/read-needs.ts";
-import type { InspectedCluster } from "../model/inspection/inspected.ts";
-import { inspectedSiteOf, inspectedSites } from "../model/inspection/sites.ts";
-import { votesOf } from "../model/inspection/votes.ts";
-import { isCovered, joinObstacles, whyNotCovered } from "../model/no-quorum/coverage.ts";
-import { whyModuleUnfit } from "../model/no-quorum/module.ts";
-import { isStartUnitEnabled, readUnitObstacles } from "../model/no-quorum/unit.ts";
-import { applyOn, shortfallsOf } from "../model/parts/steps.ts";
-import { START_PARTS, START_UNIT, UNFIT_PROBLEM } from "../model/records/no-quorum.ts";
-import { START_WITHOUT_QUORUM } from "../model/settings/keys.ts";
-import { readSettings } from "../model/settings/settings.ts";
+import { applyOn, shortfallsOf } from "../parts/steps.ts";
 import { isSet } from "../pve/guests/config.ts";
 import type { GuestSetup } from "../pve/guests/guest.ts";
+import { isCovered, joinObstacles, whyNotCovered } from "../quorum/no-quorum/coverage.ts";
+import { whyModuleUnfit } from "../quorum/no-quorum/module.ts";
+import { isStartUnitEnabled, readUnitObstacles } from "../quorum/no-quorum/unit.ts";
+import { START_PARTS, START_UNIT, UNFIT_PROBLEM } from "../state/records/no-quorum.ts";
+import { START_WITHOUT_QUORUM } from "../state/settings/keys.ts";
+import { readSettings } from "../state/settings/settings.ts";
 import type { RiskName, Work } from "./context.ts";
 import { restartWarnings } from "./guests.ts";
 import { needsTailnet, nodesOnSameLan } from "./network.ts";

@@ -4,14 +4,14 @@
  * checkpoint. This node is updated first, because the others may need its package.
  */
 
+import type { Cluster } from "../cluster/cluster.ts";
+import { plannedOffline } from "../cluster/inspection/votes.ts";
 import { afterChanges } from "../errors.ts";
 import type { Host } from "../host/host.ts";
 import { hasProgram } from "../host/program.ts";
 import { PROGRAM } from "../host/programs.ts";
 import { applySteps, type Step } from "../host/step.ts";
 import { agreed } from "../host/ui.ts";
-import type { Cluster } from "../model/cluster.ts";
-import { plannedOffline } from "../model/inspection/votes.ts";
 import { VERSION } from "../version.ts";
 import type { UpgradeUi } from "./context.ts";
 import { inspectNodes } from "./health.ts";

@@ -6,7 +6,7 @@ import { copyProgram, programFor, versionThere } from "../host/program.ts";
 import { LIST_TAILMOX_VERSIONS } from "../host/programs.ts";
 import { runOrThrow } from "../host/run.ts";
 import { unix } from "../host/unix-text.ts";
-import { APT_SOURCES, SENT_PACKAGE } from "../model/records/upgrade.ts";
+import { APT_SOURCES, SENT_PACKAGE } from "../state/records/upgrade.ts";
 import { VERSION } from "../version.ts";
 import { runApt } from "./install.ts";
 import { repack } from "./repack.ts";

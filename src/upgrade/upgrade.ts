@@ -15,13 +15,13 @@
  */
 
 import { randomUUID } from "node:crypto";
+import type { Cluster } from "../cluster/cluster.ts";
+import { plannedOffline } from "../cluster/inspection/votes.ts";
 import { afterChanges } from "../errors.ts";
 import { applySteps, type Step } from "../host/step.ts";
 import { agreed, type Consent } from "../host/ui.ts";
-import type { Cluster } from "../model/cluster.ts";
-import { plannedOffline } from "../model/inspection/votes.ts";
-import type { UpgradeCheckpoint } from "../model/records/upgrade.ts";
 import { ownerOf } from "../pve/nodes.ts";
+import type { UpgradeCheckpoint } from "../state/records/upgrade.ts";
 import type { RiskName, Run, UpgradeUi, Work } from "./context.ts";
 import { SETTLE_MS, untilHealthy, untilSafe } from "./health.ts";
 import { type Booted, type NodeOutcome, untilBack, upgradeNode } from "./one-node.ts";

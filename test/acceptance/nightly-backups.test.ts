@@ -8,7 +8,7 @@ import {
   COPIES_PATH,
   COPIES_UNIT,
   INCOMING_PATH,
-} from "../../src/model/records/backup-copies.ts";
+} from "../../src/state/records/backup-copies.ts";
 import { expectNoTransit, listed, runCopies, runJobs, START_COPIES } from "../real/backup-nights.ts";
 import {
   type DefaultHosts,

@@ -6,13 +6,13 @@
 import { expect } from "bun:test";
 import { basename } from "node:path/posix";
 import type { WholeMachine } from "../../lab/whole/machine.ts";
+import { openCluster } from "../../src/cluster/cluster.ts";
 import { openGate } from "../../src/host/gate.ts";
 import { openHost } from "../../src/host/host.ts";
 import { noJournal } from "../../src/host/log.ts";
-import { openCluster } from "../../src/model/cluster.ts";
-import { driver } from "../../src/model/disks/disks.ts";
-import type { Copy } from "../../src/model/disks/driver.ts";
-import { identityOf, partialName, versionName, versionTags } from "../../src/model/disks/thin/layout.ts";
+import { driver } from "../../src/storage/disks.ts";
+import type { Copy } from "../../src/storage/driver.ts";
+import { identityOf, partialName, versionName, versionTags } from "../../src/storage/thin/layout.ts";
 import { renameLv, snapshotLvs } from "../../src/storage-tools/lvm/lvm.ts";
 import { digestLv, transferLv } from "../../src/storage-tools/lvm/transfer.ts";
 import { disksOf, type Guest } from "./whole-machine-guests.ts";

@@ -2,14 +2,14 @@
 
 import { spyOn } from "bun:test";
 import { diagnoseCluster } from "../../src/health/doctor.ts";
-import * as notify from "../../src/health/monitor/notify.ts";
+import * as notify from "../../src/monitor/notify.ts";
 import { addBackupStorage, backupsOf } from "../sim/programs/backups.ts";
 import { slowStorages } from "../sim/programs/guest-tasks.ts";
 import { simulateLinks } from "../sim/programs/links.ts";
 import { serveDashboards } from "../sim/programs/monitor.ts";
 import { volumeOn } from "../sim/programs/zfs.ts";
 import type { Layout, Simulator } from "../sim/simulator.ts";
-import { restoring } from "../unit/guests/restore/with-points.ts";
+import { restoring } from "../unit/restore/with-points.ts";
 import { owner, runSetup } from "../unit/setup/simulated.ts";
 import type { Subject } from "./compare.ts";
 

@@ -1,6 +1,6 @@
 /* What differs on LVM-thin, where tailmox has the jobs and a replica consists of its versions. */
 
-import { replicaIn, versionsIn } from "../../src/model/disks/thin/layout.ts";
+import { replicaIn, versionsIn } from "../../src/storage/thin/layout.ts";
 import { leftoversOn, pausedOn, taggedOn } from "../sim/histories/thin-invariants.ts";
 import { allJobsOf } from "../sim/programs/replication.ts";
 import type { Simulator } from "../sim/simulator.ts";

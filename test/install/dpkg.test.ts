@@ -8,8 +8,8 @@ import { makePackage } from "../../scripts/package.ts";
 import { runOk } from "../../scripts/run-ok.ts";
 import { run } from "../../src/host/run.ts";
 import { formatState } from "../../src/host/state-file.ts";
-import { MODULE_DIR } from "../../src/model/no-quorum/module.ts";
-import { NEEDED_STATE, START_UNIT } from "../../src/model/records/no-quorum.ts";
+import { MODULE_DIR } from "../../src/quorum/no-quorum/module.ts";
+import { NEEDED_STATE, START_UNIT } from "../../src/state/records/no-quorum.ts";
 
 const UNIT = `/etc/systemd/system/${START_UNIT}`;
 const LINK = `/etc/systemd/system/multi-user.target.wants/${START_UNIT}`;

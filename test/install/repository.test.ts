@@ -15,7 +15,7 @@ import {
 } from "../../scripts/release.ts";
 import { runOk } from "../../scripts/run-ok.ts";
 import { LIST_TAILMOX_VERSIONS } from "../../src/host/programs.ts";
-import { APT_KEYRING, APT_SOURCES } from "../../src/model/records/upgrade.ts";
+import { APT_KEYRING, APT_SOURCES } from "../../src/state/records/upgrade.ts";
 import REPACK from "../../src/upgrade/repack.sh" with { type: "text" };
 import { type AptHost, ARCH, aptHost, serve } from "./apt-host.ts";
 

@@ -3,7 +3,7 @@
 import { expect } from "bun:test";
 import { GUESTS_DIR } from "../../lab/pve/guests/lab-paths.ts";
 import { loginServer } from "../../lab/tailnet/login-server.ts";
-import { ARCHIVES_PATH, COPIES_PATH, STOP_TAG } from "../../src/model/records/backup-copies.ts";
+import { ARCHIVES_PATH, COPIES_PATH, STOP_TAG } from "../../src/state/records/backup-copies.ts";
 import { until } from "../scenarios/lan-site.ts";
 import { expectNoTransit, listed, runCopies, runJobs } from "./backup-nights.ts";
 import { type DefaultHosts, defaultHostsOf, type HostName, prepareDefaultHosts } from "./default-hosts.ts";

@@ -1,8 +1,8 @@
 /** What the stories about nightly backups do on two default hosts. */
 
 import { expect } from "bun:test";
-import { ATTEMPTS_STATE } from "../../src/model/records/attempts.ts";
-import { COPIES_STORAGE, COPIES_UNIT } from "../../src/model/records/backup-copies.ts";
+import { ATTEMPTS_STATE } from "../../src/state/records/attempts.ts";
+import { COPIES_STORAGE, COPIES_UNIT } from "../../src/state/records/backup-copies.ts";
 import type { DefaultHosts, HostName } from "./default-hosts.ts";
 import { sh, show } from "./on-default-hosts.ts";
 

@@ -2,7 +2,7 @@ import { afterAll, beforeAll, expect, test } from "bun:test";
 import { waitForVotes } from "../../lab/flows/cut-and-return.ts";
 import { bootHost } from "../../lab/machines/boot.ts";
 import { crashHost } from "../../lab/machines/power.ts";
-import { nameOf } from "../../src/model/records/failovers.ts";
+import { nameOf } from "../../src/state/records/failovers.ts";
 import { describeLab } from "../lab-only.ts";
 import {
   containerRoot,

@@ -4,8 +4,8 @@ import { waitForVotes } from "../../lab/flows/cut-and-return.ts";
 import { bootHost } from "../../lab/machines/boot.ts";
 import { crashHost } from "../../lab/machines/power.ts";
 import { poll } from "../../src/host/run.ts";
-import { decodeFailover } from "../../src/model/records/failover-format.ts";
-import { waitsForSpace } from "../../src/model/records/failovers.ts";
+import { decodeFailover } from "../../src/state/records/failover-format.ts";
+import { waitsForSpace } from "../../src/state/records/failovers.ts";
 import { describeLab } from "../lab-only.ts";
 import {
   containerRoot,

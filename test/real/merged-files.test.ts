@@ -1,11 +1,11 @@
 import { afterAll, beforeAll, expect, test } from "bun:test";
 import { join } from "node:path";
 import { projectDir } from "../../lab/paths.ts";
-import { isWrittenByServices } from "../../src/model/merge/paths.ts";
+import { isWrittenByServices } from "../../src/config-merge/paths.ts";
 import { describeLab } from "../lab-only.ts";
 import { type Fixture, startFixture } from "../scenarios/fixture.ts";
 import { BOTH, DATA } from "../scenarios/replicas.ts";
-import { expectMergedLikeProxmox } from "../unit/model/merge/like-proxmox.ts";
+import { expectMergedLikeProxmox } from "../unit/config-merge/like-proxmox.ts";
 
 /** Adds an entry to each file that is merged by entry. */
 const add = (name: string, id: number) => [

@@ -1,7 +1,7 @@
 import { afterAll, beforeAll, expect, test } from "bun:test";
 import { cutRole, heal } from "../../lab/fabric/relay-control.ts";
 import { waitForVotes } from "../../lab/flows/cut-and-return.ts";
-import { FAILOVERS_FILE } from "../../src/model/records/failover-format.ts";
+import { FAILOVERS_FILE } from "../../src/state/records/failover-format.ts";
 import { describeLab } from "../lab-only.ts";
 import { obeyShutdown, replicatedVm, runningOn, succeeds } from "../scenarios/failovers.ts";
 import { findingsOn } from "../scenarios/findings.ts";

@@ -5,7 +5,7 @@ import lvm from "../../lab/scenarios/lvm.ts";
 import { loginServer } from "../../lab/tailnet/login-server.ts";
 import { buildVariant } from "../../scripts/build.ts";
 import { PROGRAM } from "../../src/host/programs.ts";
-import { TESTS_STATE } from "../../src/model/records/scheduled-tests.ts";
+import { TESTS_STATE } from "../../src/state/records/scheduled-tests.ts";
 import { lateSchedule, makeBootable } from "../scenarios/failovers.ts";
 import { type Fixture, STARTABLE, startFixture } from "../scenarios/fixture.ts";
 import { BOTH } from "../scenarios/replicas.ts";

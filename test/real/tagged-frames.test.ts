@@ -1,11 +1,11 @@
 /** The guest network on a VLAN-aware bridge. This needs no Proxmox, but a kernel with 802.1Q, and is skipped on others. */
 
 import { afterAll, beforeAll, describe, expect, test } from "bun:test";
-import { learnCards, withLearned } from "../../src/guests/network/addresses.ts";
-import { applyLayout, removeLayout } from "../../src/guests/network/kernel/apply.ts";
-import { discoverOn, parseGivenLan } from "../../src/guests/network/lans.ts";
+import { learnCards, withLearned } from "../../src/guest-network/addresses.ts";
+import { applyLayout, removeLayout } from "../../src/guest-network/kernel/apply.ts";
+import { discoverOn, parseGivenLan } from "../../src/guest-network/lans.ts";
 import { run } from "../../src/host/run.ts";
-import type { NetworkTable } from "../../src/model/records/network.ts";
+import type { NetworkTable } from "../../src/state/records/network.ts";
 import * as sites from "../cluster/guest-network/learn-sites.ts";
 import type { Machine } from "../cluster/guest-network/machine.ts";
 import {

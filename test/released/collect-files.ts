@@ -6,7 +6,7 @@
 import { existsSync, mkdirSync, readdirSync, readFileSync, writeFileSync } from "node:fs";
 import { dirname } from "node:path";
 import { parseJson } from "../../src/host/json.ts";
-import { STATE_FILES } from "../../src/model/registry/registry.ts";
+import { STATE_FILES } from "../../src/state/registry/registry.ts";
 import { SimNode } from "../sim/node.ts";
 import { shapeOf } from "./compare.ts";
 import { asInstalled } from "./moments.ts";

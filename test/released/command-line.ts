@@ -1,7 +1,6 @@
 import { spyOn } from "bun:test";
 import * as prompt from "../../src/cli/prompt.ts";
 import * as runRecord from "../../src/cli/run-record.ts";
-import * as notify from "../../src/health/monitor/notify.ts";
 import * as askpass from "../../src/host/askpass.ts";
 import { openHost } from "../../src/host/host.ts";
 import * as interrupt from "../../src/host/interrupt.ts";
@@ -10,6 +9,7 @@ import * as log from "../../src/host/log.ts";
 import * as runLock from "../../src/host/run-lock.ts";
 import * as session from "../../src/host/session.ts";
 import * as beacon from "../../src/links/discovery/beacon.ts";
+import * as notify from "../../src/monitor/notify.ts";
 import { runProgram } from "../../src/program.ts";
 import { commandList } from "../sim/processes.ts";
 import { untilApplied } from "../sim/programs/settings.ts";

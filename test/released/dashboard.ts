@@ -1,11 +1,11 @@
 import { spyOn } from "bun:test";
-import * as dismiss from "../../src/health/monitor/dismiss.ts";
-import * as listeners from "../../src/health/monitor/listeners.ts";
-import { startMonitor } from "../../src/health/monitor/monitor.ts";
-import * as notify from "../../src/health/monitor/notify.ts";
-import { CLOCK_HEADER } from "../../src/health/monitor/peers.ts";
-import * as reader from "../../src/health/monitor/reader.ts";
 import { gatherArgv, type Probe, readGathered } from "../../src/host/gather.ts";
+import * as dismiss from "../../src/monitor/dismiss.ts";
+import * as listeners from "../../src/monitor/listeners.ts";
+import { startMonitor } from "../../src/monitor/monitor.ts";
+import * as notify from "../../src/monitor/notify.ts";
+import { CLOCK_HEADER } from "../../src/monitor/peers.ts";
+import * as reader from "../../src/monitor/reader.ts";
 import type { Simulator } from "../sim/simulator.ts";
 
 /**

@@ -9,12 +9,12 @@ import { type Flag, flagName, isList } from "../../src/cli/command.ts";
 import { TOPICS } from "../../src/commands/help-pages.ts";
 import { MOVED } from "../../src/commands/help-synonyms.ts";
 import { ERROR_CODES } from "../../src/error-codes.ts";
-import { FILES } from "../../src/model/registry/registry.ts";
-import { THIN_OBJECTS } from "../../src/model/registry/thin.ts";
-import { PERMANENT_UNITS, TEMPORARY_UNITS } from "../../src/model/registry/units.ts";
-import { ZFS_OBJECTS } from "../../src/model/registry/zfs.ts";
-import { SETTINGS } from "../../src/model/settings/keys.ts";
 import { SERVICES } from "../../src/services/table.ts";
+import { FILES } from "../../src/state/registry/registry.ts";
+import { THIN_OBJECTS } from "../../src/state/registry/thin.ts";
+import { PERMANENT_UNITS, TEMPORARY_UNITS } from "../../src/state/registry/units.ts";
+import { ZFS_OBJECTS } from "../../src/state/registry/zfs.ts";
+import { SETTINGS } from "../../src/state/settings/keys.ts";
 import { LEAVES, parse, TREE } from "../unit/cli/parse.ts";
 
 /** The content of test/unit/cli/released-COMMIT.json. */

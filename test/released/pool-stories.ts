@@ -1,8 +1,8 @@
 /** These stories make tailmox write each of its names, tags and holds, and keep the pools for later releases to read. */
 
 import { z } from "zod";
-import { driver } from "../../src/model/disks/disks.ts";
 import { readSetup } from "../../src/pve/guests/guest.ts";
+import { driver } from "../../src/storage/disks.ts";
 import { editConfig } from "../sim/programs/guest-tasks.ts";
 import { moveConfig } from "../sim/programs/guests.ts";
 import { slowLinks } from "../sim/programs/zfs-streams.ts";

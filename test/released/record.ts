@@ -4,7 +4,7 @@ import { existsSync, rmSync } from "node:fs";
 import { join } from "node:path";
 import { projectDir } from "../../lab/paths.ts";
 import { run } from "../../src/host/run.ts";
-import { STATE_FILES } from "../../src/model/registry/registry.ts";
+import { STATE_FILES } from "../../src/state/registry/registry.ts";
 import { SHORT_VARIABLE } from "../slice.ts";
 import { offeredCommands, offeredNames } from "./offered.ts";
 import { play, readMoment } from "./play.ts";
@@ -16,15 +16,15 @@ const WRITERS = [
   "setup/two-hosts",
   "setup/guest-network",
   "settings/config",
-  "guests/backup-copies/jobs",
-  "guests/failover/alone",
-  "guests/failover/routers",
-  "guests/failover/running",
-  "guests/failover/split-guards",
-  "guests/restore/saved-space",
-  "guests/restore/scheduled/points",
-  "guests/restore/scheduled/waiting",
-  "guests/scheduled-tests/simulated",
+  "backups/jobs",
+  "failover/alone",
+  "failover/routers",
+  "failover/running",
+  "failover/split-guards",
+  "restore/saved-space",
+  "restore/scheduled/points",
+  "restore/scheduled/waiting",
+  "failover/scheduled-tests/simulated",
   "health/backups-simulated",
   "health/changed-hosts/lans",
   "health/figures/left-out",
@@ -35,9 +35,9 @@ const WRITERS = [
   "membership/recover/conflicts",
   "membership/rename/rename",
   "membership/up/simulated-guests",
-  "model/parts/runner",
-  "model/replicas/snippets",
-  "model/sites/detect",
+  "parts/runner",
+  "cluster/replicas/snippets",
+  "cluster/sites/detect",
   "upgrade/kernel",
 ];
 

@@ -1,6 +1,6 @@
 /** What an owner types, from two standalone hosts through an outage and back. A story may grow, but must keep its steps. */
 
-import { BACKUP_LISTINGS_STATE } from "../../src/model/records/backup-listings.ts";
+import { BACKUP_LISTINGS_STATE } from "../../src/state/records/backup-listings.ts";
 import { addBackupStorage, backUp } from "../sim/programs/backups.ts";
 import { simulateLinks } from "../sim/programs/links.ts";
 import { serveDashboards } from "../sim/programs/monitor.ts";

@@ -2,7 +2,7 @@ import { afterAll, beforeAll, expect, test } from "bun:test";
 import { changeSubnet } from "../../lab/lan/start.ts";
 import { setHostedSettings } from "../../lab/tailnet/hosted.ts";
 import { runOk } from "../../scripts/run-ok.ts";
-import { NETWORK_FILE } from "../../src/model/records/network.ts";
+import { NETWORK_FILE } from "../../src/state/records/network.ts";
 import { describeLab } from "../lab-only.ts";
 import { expectRepaired, findingsOn, untilFindings } from "./findings.ts";
 import { type Fixture, startFixture } from "./fixture.ts";

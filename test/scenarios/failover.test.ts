@@ -3,8 +3,8 @@ import { waitForVotes } from "../../lab/flows/cut-and-return.ts";
 import { bootHost } from "../../lab/machines/boot.ts";
 import { writeHostFile } from "../../lab/machines/files.ts";
 import { crashHost } from "../../lab/machines/power.ts";
-import { FAILOVERS_FILE } from "../../src/model/records/failover-format.ts";
-import { nameOf } from "../../src/model/records/failovers.ts";
+import { FAILOVERS_FILE } from "../../src/state/records/failover-format.ts";
+import { nameOf } from "../../src/state/records/failovers.ts";
 import { describeLab } from "../lab-only.ts";
 import {
   deleteKept,

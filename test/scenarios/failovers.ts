@@ -5,8 +5,8 @@ import {
   decodeFailover,
   FAILOVERS_FILE,
   type StoredFailover,
-} from "../../src/model/records/failover-format.ts";
-import { isOpen } from "../../src/model/records/failovers.ts";
+} from "../../src/state/records/failover-format.ts";
+import { isOpen } from "../../src/state/records/failovers.ts";
 import { storedFailovers } from "../sim/stored-failovers.ts";
 import { type Fixture, STARTABLE } from "./fixture.ts";
 import { DATA } from "./replicas.ts";

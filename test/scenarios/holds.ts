@@ -1,8 +1,8 @@
 import { basename } from "node:path/posix";
 import { waitForVotes } from "../../lab/flows/cut-and-return.ts";
 import { poll } from "../../src/host/run.ts";
-import { decodeFailover } from "../../src/model/records/failover-format.ts";
-import { isOpen } from "../../src/model/records/failovers.ts";
+import { decodeFailover } from "../../src/state/records/failover-format.ts";
+import { isOpen } from "../../src/state/records/failovers.ts";
 import { failoversOn, succeeds, untilSaved } from "./failovers.ts";
 import type { Fixture } from "./fixture.ts";
 import { until } from "./lan-site.ts";

@@ -1,6 +1,6 @@
 import { afterAll, beforeAll, expect, test } from "bun:test";
 import { poll } from "../../src/host/run.ts";
-import { MIGRATIONS_DIR } from "../../src/model/records/migration.ts";
+import { MIGRATIONS_DIR } from "../../src/state/records/migration.ts";
 import { describeLab } from "../lab-only.ts";
 import { obeyShutdown, replicatedVm, runningOn, succeeds } from "./failovers.ts";
 import type { Fixture } from "./fixture.ts";

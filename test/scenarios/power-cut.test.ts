@@ -3,7 +3,7 @@ import { cutRole, heal } from "../../lab/fabric/relay-control.ts";
 import { waitForVotes } from "../../lab/flows/cut-and-return.ts";
 import { switchOn } from "../../lab/machines/boot.ts";
 import { waitFor } from "../../src/host/run.ts";
-import { WORKING_ALONE_STATE } from "../../src/model/records/working-alone.ts";
+import { WORKING_ALONE_STATE } from "../../src/state/records/working-alone.ts";
 import { describeLab } from "../lab-only.ts";
 import { lateSchedule, runningOn, SMALL_DISK, succeeds, untilSaved } from "./failovers.ts";
 import { type Fixture, STARTABLE, startFixture } from "./fixture.ts";

@@ -1,7 +1,7 @@
 import { expect } from "bun:test";
 import { waitForVotes } from "../../lab/flows/cut-and-return.ts";
 import { poll } from "../../src/host/run.ts";
-import { type InitialSync, parseQueue, QUEUE_FILE } from "../../src/model/records/initial-syncs.ts";
+import { type InitialSync, parseQueue, QUEUE_FILE } from "../../src/state/records/initial-syncs.ts";
 import { type Fixture, startFixture } from "./fixture.ts";
 import { checksumOf, fillVolume } from "./volumes.ts";
 

@@ -1,9 +1,9 @@
 import { afterAll, beforeAll, test } from "bun:test";
 import { crashHost } from "../../lab/machines/power.ts";
+import { openCluster } from "../../src/cluster/cluster.ts";
 import { openGate } from "../../src/host/gate.ts";
 import { openHost } from "../../src/host/host.ts";
 import { noJournal } from "../../src/host/log.ts";
-import { openCluster } from "../../src/model/cluster.ts";
 import { describeLab } from "../lab-only.ts";
 import { CONTRACT, type Subject } from "../sim/contract.ts";
 import { SMALL_DISK } from "./failovers.ts";

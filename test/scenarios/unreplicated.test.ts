@@ -4,7 +4,7 @@ import { bootHost } from "../../lab/machines/boot.ts";
 import { putFile } from "../../lab/machines/exec.ts";
 import { crashHost } from "../../lab/machines/power.ts";
 import { projectDir } from "../../lab/paths.ts";
-import { FAILOVERS_FILE } from "../../src/model/records/failover-format.ts";
+import { FAILOVERS_FILE } from "../../src/state/records/failover-format.ts";
 import { describeLab } from "../lab-only.ts";
 import { failoversOn, newJob, replicatedVm, runningOn, SMALL_DISK, succeeds } from "./failovers.ts";
 import { expectRepaired, findingsOn } from "./findings.ts";

@@ -1,7 +1,7 @@
 import { spyOn } from "bun:test";
-import * as notify from "../../src/health/monitor/notify.ts";
 import { formatState } from "../../src/host/state-file.ts";
-import { SETTINGS_STATE } from "../../src/model/records/settings.ts";
+import * as notify from "../../src/monitor/notify.ts";
+import { SETTINGS_STATE } from "../../src/state/records/settings.ts";
 import { owner, runSetup } from "../unit/setup/simulated.ts";
 import { Routine, untilIdle } from "./days.ts";
 import { blocksOfData } from "./guest-writes.ts";

@@ -1,9 +1,9 @@
 import { expect } from "bun:test";
+import type { Cluster } from "../../src/cluster/cluster.ts";
 import { clock } from "../../src/host/clock.ts";
 import { poll } from "../../src/host/run.ts";
-import type { Cluster } from "../../src/model/cluster.ts";
-import { FAILOVERS_STATE } from "../../src/model/records/failover-format.ts";
 import type { PveNode } from "../../src/pve/nodes.ts";
+import { FAILOVERS_STATE } from "../../src/state/records/failover-format.ts";
 import { hasChangedData } from "../../src/storage-tools/zfs/changed.ts";
 import type { Dataset } from "../../src/storage-tools/zfs/datasets.ts";
 

@@ -1,6 +1,6 @@
 import { parseState } from "../../src/host/state-file.ts";
-import type { Card, NetworkTable } from "../../src/model/records/network.ts";
-import { NETWORK_STATUS, type NetworkStatus } from "../../src/model/records/network-status.ts";
+import type { Card, NetworkTable } from "../../src/state/records/network.ts";
+import { NETWORK_STATUS, type NetworkStatus } from "../../src/state/records/network-status.ts";
 import { macOf } from "./cards.ts";
 import { routesOf } from "./programs/routes.ts";
 import type { SimNode, World } from "./world.ts";

@@ -1,7 +1,7 @@
 import { formatState } from "../../src/host/state-file.ts";
-import { SETTINGS_STATE } from "../../src/model/records/settings.ts";
-import { START_WITHOUT_QUORUM, type StartMode } from "../../src/model/settings/keys.ts";
-import { parseSettings } from "../../src/model/settings/settings.ts";
+import { SETTINGS_STATE } from "../../src/state/records/settings.ts";
+import { START_WITHOUT_QUORUM, type StartMode } from "../../src/state/settings/keys.ts";
+import { parseSettings } from "../../src/state/settings/settings.ts";
 import { OFFLINE_ISLAND } from "./programs/linux.ts";
 import type { Simulator } from "./simulator.ts";
 import type { SimNode } from "./world.ts";

@@ -1,4 +1,4 @@
-import { COPIES_PATH } from "../../src/model/records/backup-copies.ts";
+import { COPIES_PATH } from "../../src/state/records/backup-copies.ts";
 import { zfsSpaceOf } from "./pool-space.ts";
 import { directoryOf, isShared, sectionsIn } from "./storage-config.ts";
 import { spaceOn } from "./storage-status.ts";

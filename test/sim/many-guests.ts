@@ -1,14 +1,14 @@
-import { failOver } from "../../src/guests/failover/failover.ts";
+import { failOver } from "../../src/failover/failover.ts";
 import { waitFor } from "../../src/host/run.ts";
-import { failoversIn } from "../../src/model/records/failover-file.ts";
-import { FAILOVERS_FILE } from "../../src/model/records/failover-format.ts";
-import { isOpen } from "../../src/model/records/failovers.ts";
 import { isOn } from "../../src/pve/files/section-file.ts";
+import { failoversIn } from "../../src/state/records/failover-file.ts";
+import { FAILOVERS_FILE } from "../../src/state/records/failover-format.ts";
+import { isOpen } from "../../src/state/records/failovers.ts";
 import { meters } from "./meter.ts";
 import { jobsOf } from "./programs/replication.ts";
 import { type Simulator, simulate } from "./simulator.ts";
 
-/* The story that bench/many-guests.ts measures, and that test/unit/guests/failover/many-guests.test.ts keeps level. */
+/* The story that bench/many-guests.ts measures, and that test/unit/failover/many-guests.test.ts keeps level. */
 
 /** Adds guests to pve1 that have one unreplicated write each, cuts its power, and fails them over from `keeper`. */
 export async function failOverMany(sim: Simulator, count: number, keeper = "pve2", replicas = ["pve2"]) {

@@ -1,8 +1,8 @@
 import { waitFor } from "../../src/host/run.ts";
-import { requestPart } from "../../src/model/parts/steps.ts";
-import { thinPart } from "../../src/model/parts/thin.ts";
+import { requestPart } from "../../src/parts/steps.ts";
 import { guestOfJob } from "../../src/pve/replication/jobs.ts";
 import { readThinStates } from "../../src/pve/replication/thin-state.ts";
+import { thinPart } from "../../src/storage/thin/part.ts";
 import type { Simulator } from "./simulator.ts";
 
 /* Proxmox cannot replicate LVM-thin, so such a guest gets its jobs and replicas from tailmox's own code. */

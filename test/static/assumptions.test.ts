@@ -3,7 +3,7 @@ import { readFileSync } from "node:fs";
 import { basename, join } from "node:path";
 import { Glob } from "bun";
 import { projectDir } from "../../lab/paths.ts";
-import { STATE_FILES } from "../../src/model/registry/registry.ts";
+import { STATE_FILES } from "../../src/state/registry/registry.ts";
 
 const read = (path: string) => readFileSync(join(projectDir, path), "utf8");
 const namesIn = (text = "") => [...text.matchAll(/`([^`]+)`/g)].map(([, name = ""]) => name);

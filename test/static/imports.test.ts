@@ -4,18 +4,21 @@ import { basename, dirname, join, normalize } from "node:path";
 import { Glob } from "bun";
 import { projectDir } from "../../lab/paths.ts";
 
-const COMMANDS = ["main.ts", "program.ts", "commands/", "services/", "cli/"];
+const ENTRIES = ["main.ts", "program.ts", "commands/", "services/", "cli/"];
+/** The folders of one line work closely together. Other features use them only through their index.ts. */
 const FEATURES = [
-  "setup/",
-  "settings/",
-  "upgrade/",
-  "testbed/",
-  "guests/",
-  "membership/",
-  "health/",
-  "links/",
+  ["setup/"],
+  ["settings/"],
+  ["upgrade/"],
+  ["testbed/"],
+  ["restore/", "failover/", "migrate/", "backups/", "replication/", "start-guests/", "guest-network/"],
+  ["membership/"],
+  ["status/", "monitor/", "health/"],
+  ["links/"],
 ];
-const GROUND = ["model/", "pve/", "storage-tools/", "tailnet/", "host/"];
+const DATA = ["versions/", "placement/", "config-merge/", "storage/", "replica-plan/"];
+const CLUSTER = ["parts/", "holds/", "quorum/", "activity/", "cluster/", "space/", "state/"];
+const OTHER_PROGRAMS = ["pve/", "storage-tools/", "tailnet/", "host/"];
 const BASICS = [
   "errors.ts",
   "error-codes.ts",
@@ -27,18 +30,21 @@ const BASICS = [
   "version.ts",
 ];
 /** A part of src/ imports only itself and the parts after it (docs/dev/contributing.md#architecture). */
-const ORDER = [...COMMANDS, ...FEATURES, ...GROUND, ...BASICS].map((part) => `src/${part}`);
+const ORDER = [...ENTRIES, ...FEATURES.flat(), ...DATA, ...CLUSTER, ...OTHER_PROGRAMS, ...BASICS].map(
+  (part) => `src/${part}`,
+);
 
 const sources = await importsOfAll("src/**/*.{ts,tsx}");
 
-test("commands import features, features import the ground, and nothing imports upwards", () => {
+test("each folder imports only the folders after it", () => {
   expect(edges((file, target) => ORDER.indexOf(partOf(target)) < ORDER.indexOf(partOf(file)))).toEqual([]);
 });
 
-test("a feature uses another feature only through its entry file", () => {
-  const isFeature = (path: string) => FEATURES.some((feature) => path.startsWith(`src/${feature}`));
+test("a feature uses an unrelated feature only through its entry file", () => {
+  const groupOf = (path: string) =>
+    FEATURES.find((group) => group.some((feature) => path.startsWith(`src/${feature}`)));
   const crosses = (file: string, target: string) =>
-    isFeature(file) && isFeature(target) && partOf(file) !== partOf(target);
+    groupOf(file) !== undefined && groupOf(target) !== undefined && groupOf(file) !== groupOf(target);
   expect(edges((file, target) => crosses(file, target) && target !== `${partOf(target)}index.ts`)).toEqual(
     [],
   );

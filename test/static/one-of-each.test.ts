@@ -62,7 +62,7 @@ const RULES: readonly Rule[] = [
     except: {
       "services/sync.ts": "it measures its own run",
       "pve/pmxcfs.ts": "a wait of unknown length must not count as a freeze",
-      "health/monitor/sampler.ts": "both times are from one clock, and stale reports are dropped before",
+      "monitor/sampler.ts": "both times are from one clock, and stale reports are dropped before",
     },
   },
   {
@@ -71,7 +71,7 @@ const RULES: readonly Rule[] = [
     pattern: new RegExp(`const STORAGE_TYPES\\b|${STORAGE_TYPES.source}`),
     home: ["pve/traits/"],
     except: {
-      "model/storages/servers.ts": "It reads the file systems of /etc/fstab, which have similar names.",
+      "cluster/storages/servers.ts": "It reads the file systems of /etc/fstab, which have similar names.",
     },
   },
   { what: "lists of the keys of a guest's configuration", pattern: CONFIG_KEYS, home: ["pve/traits/"] },
@@ -96,7 +96,7 @@ const RULES: readonly Rule[] = [
     what: "pausing and resuming replication jobs, and making HA ignore a guest",
     pattern:
       /\.set(?:Enabled|States)\(|\bsetHaStates\(|\beditResources\(|"--disable"|\bdisable: (?!\[|readonly)/,
-    home: ["model/activity/pauses.ts", "pve/replication/replication.ts", "pve/ha.ts", "pve/ha/resources.ts"],
+    home: ["activity/pauses.ts", "pve/replication/replication.ts", "pve/ha.ts", "pve/ha/resources.ts"],
     except: {
       "pve/ha/stuck.ts": "It resets the memory of HA within one change, for guests that HA no longer runs.",
     },
@@ -104,34 +104,34 @@ const RULES: readonly Rule[] = [
   {
     what: "ending or replacing a record that may hold such a pause",
     pattern: /\b(?:setSwitch|removeMigrationRecord)\(/,
-    home: ["model/activity/pauses.ts", "model/records/"],
+    home: ["activity/pauses.ts", "state/records/"],
   },
   {
     what: "installing the protection",
     pattern: /(?<!function )\bstartProtection\(/,
-    home: ["model/parts/protection.ts"],
+    home: ["parts/holds.ts"],
   },
   {
     what: "installing the network service",
     pattern: /\binstallService\(/,
-    home: ["guests/network/unit.ts"],
-    except: { "guests/network/add-node.ts": "It is a step of the part with which a node adds itself." },
+    home: ["guest-network/unit.ts"],
+    except: { "guest-network/add-node.ts": "It is a step of the part with which a node adds itself." },
   },
   {
     what: "knowing ZFS",
     pattern: /\.zfs\b|\{(?: \w+,)* zfs(?:, \w+)* \}|from "[^"]*\/zfs\//,
-    home: ["model/disks/zfs/", "model/disks/disks.ts", "storage-tools/probes.ts"],
+    home: ["storage/zfs/", "storage/disks.ts", "storage-tools/probes.ts"],
     except: {
       "pve/nodes.ts": "It gives each node its ZFS commands.",
-      "model/registry/zfs.ts": "It declares the names.",
+      "state/registry/zfs.ts": "It declares the names.",
     },
   },
   {
     what: "creating, running, reversing and stopping Proxmox's replication",
-    // Reading the jobs and their lock is open to all, and model/activity/ pauses and resumes them.
+    // Reading the jobs and their lock is open to all, and activity/ pauses and resumes them.
     pattern:
       /\breplication\s*\.(?!jobs|isIdle|setEnabled)\w+\(|await requestJobRemoval\(|\} = cluster\.replication\b/,
-    home: ["model/disks/zfs/", "model/disks/thin/", "model/disks/disks.ts", "model/disks/replicas.ts"],
+    home: ["storage/zfs/", "storage/thin/", "storage/disks.ts", "storage/replicas.ts"],
     except: {
       "membership/leave/": "It removes every entry of Proxmox that names the node, whoever has created it.",
       "health/checks/clocks.ts": "It only makes a job due that a wrong clock has postponed.",
@@ -140,7 +140,7 @@ const RULES: readonly Rule[] = [
   {
     what: "limiting the rate of a stream",
     pattern: /\bpaced\((?!\s*input:|[^;]*?, undefined, )/,
-    home: ["model/transfers/admission.ts"],
+    home: ["storage/admission/admission.ts"],
   },
   { what: "systemd-run", pattern: /"systemd-run"/, home: ["host/transient.ts"] },
   { what: "daemon-reload", pattern: /"daemon-reload"/, home: ["host/unit.ts"] },
@@ -148,7 +148,7 @@ const RULES: readonly Rule[] = [
     what: "reading the time and sleeping",
     pattern: /\b(Date\.now|performance\.now|Bun\.sleep\w*)\b|new Date\(\)/,
     home: ["host/clock.ts"],
-    except: { "health/monitor/page/": "It runs in the browser." },
+    except: { "monitor/page/": "It runs in the browser." },
   },
   { what: "opening SSH connections", pattern: /\bsshTransport\b/, home: ["host/ssh.ts", "host/local.ts"] },
 ];
@@ -244,7 +244,7 @@ test.each([
 
 test("lines and words of other programs are matched with unix() of host/unix-text.ts", () => {
   // These read our own manual, and what people type or paste.
-  const isOurs = (file: string) => /^(?:commands\/help|links\/forecast\/|model\/settings\/)/.test(file);
+  const isOurs = (file: string) => /^(?:commands\/help|links\/forecast\/|state\/settings\/)/.test(file);
   const isParser = (file: string) =>
     /^(?:model|pve|storage|membership\/(?:import|leave|remove))\//.test(file);
   const found = sources.flatMap(({ file, code }) =>

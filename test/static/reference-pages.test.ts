@@ -6,9 +6,9 @@ import { Glob } from "bun";
 import { projectDir } from "../../lab/paths.ts";
 import { hostChanges } from "../../scripts/host-changes.ts";
 import { runOk } from "../../scripts/run-ok.ts";
-import { FILES } from "../../src/model/registry/registry.ts";
-import { PERMANENT_UNITS, TEMPORARY_UNITS } from "../../src/model/registry/units.ts";
 import { PARTS } from "../../src/settings/parts.ts";
+import { FILES } from "../../src/state/registry/registry.ts";
+import { PERMANENT_UNITS, TEMPORARY_UNITS } from "../../src/state/registry/units.ts";
 import { type Features, formatNeed, type Need, needsOf } from "../../src/tailnet/policy/needs.ts";
 
 const read = (file: string) => readFile(join(projectDir, file), "utf8");
@@ -107,9 +107,9 @@ describe("docs/reference/host-changes.md", async () => {
     expect(paths.filter((path) => !isDeclared(path))).toEqual([]);
   });
 
-  test("every state file is defined in src/model/records, and is in the registry", async () => {
+  test("every state file is defined in src/state/records, and is in the registry", async () => {
     const defining = files.filter((_, index) => /^\s+records: ["`]/m.test(texts[index] ?? ""));
-    expect(defining.filter((file) => !file.startsWith("src/model/records/"))).toEqual([]);
+    expect(defining.filter((file) => !file.startsWith("src/state/records/"))).toEqual([]);
     expect(FILES.filter(({ state }) => state).length).toBe(code.match(/^\s+records: ["`]/gm)?.length ?? 0);
   });
 

@@ -16,7 +16,7 @@ const PACKAGING = ["install.sh", ...find("packaging/{pre{inst,rm},post{inst,rm}}
 
 /** Installed scripts are compared byte for byte with the copy on a host, so a directive would make those outdated. */
 const EXCLUDED: Readonly<Record<string, string>> = {
-  "src/model/access/lan-fallback.sh": "SC2015",
+  "src/cluster/access/lan-fallback.sh": "SC2015",
   "src/membership/steps/newest-conf.sh": "SC2010",
 };
 

@@ -3,8 +3,8 @@ import { existsSync, readdirSync, readFileSync } from "node:fs";
 import { basename, join } from "node:path";
 import { Glob } from "bun";
 import { projectDir } from "../../lab/paths.ts";
-import { PERMANENT_UNITS, TEMPORARY_UNITS } from "../../src/model/registry/units.ts";
 import { findService, SERVICES } from "../../src/services/table.ts";
+import { PERMANENT_UNITS, TEMPORARY_UNITS } from "../../src/state/registry/units.ts";
 
 const UNITS = [...PERMANENT_UNITS, ...TEMPORARY_UNITS];
 const read = (path: string) => readFileSync(join(projectDir, path), "utf8");

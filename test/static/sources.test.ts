@@ -8,7 +8,7 @@ const bin = (name: string) => join(projectDir, "node_modules/.bin", name);
 const CHECK_MS = 600_000;
 
 // What runs in a browser has a project of its own: the rest must not take `document` for something that is there.
-test.each([".", "src/health/monitor/page"])(
+test.each([".", "src/monitor/page"])(
   "all sources of %s type-check",
   async (project) => {
     const { exitCode, stdout } = await run([bin("tsc"), "-p", project], {

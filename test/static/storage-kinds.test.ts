@@ -7,7 +7,7 @@ import EXCEPTIONS from "./storage-kinds.json" with { type: "json" };
 
 /** The drivers, what chooses between them, and the code that describes the two kinds of storage, file system and job. */
 const HOME =
-  /^(?:storage-tools\/|host\/free-space\.ts|pve\/replication\/|model\/disks\/(?:zfs\/|thin\/|disks\.ts|properties\.ts))/;
+  /^(?:storage-tools\/|host\/free-space\.ts|pve\/replication\/|storage\/(?:zfs\/|thin\/|disks\.ts|properties\.ts))/;
 const KIND_TEST = /\b(?:isThin\w*|isOnThin|withoutThin|hasThinJob)\b|(?:[!=]==|\bcase) "(?:thin|zfs)"/g;
 
 function countIn(code: string): number {
@@ -32,7 +32,7 @@ const counts = new Map(
 const allowed = new Map(Object.entries(EXCEPTIONS));
 
 // Never raise a number in storage-kinds.json, and never add a file to it.
-test("new code asks for a property in src/model/disks/properties.ts, and not for the kind of storage", () => {
+test("new code asks for a property in src/storage/properties.ts, and not for the kind of storage", () => {
   expect([...counts].filter(([file, count]) => count > (allowed.get(file) ?? 0))).toEqual([]);
 });
 

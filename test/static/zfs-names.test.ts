@@ -3,7 +3,7 @@ import { readFileSync } from "node:fs";
 import { join } from "node:path";
 import { Glob } from "bun";
 import { projectDir } from "../../lab/paths.ts";
-import { ZFS_OBJECTS } from "../../src/model/registry/zfs.ts";
+import { ZFS_OBJECTS } from "../../src/state/registry/zfs.ts";
 import * as volumes from "../../src/storage-tools/volume-names.ts";
 import * as snapshots from "../../src/storage-tools/zfs/names.ts";
 
@@ -64,6 +64,6 @@ test.each(constants.filter((name) => name !== snapshots.HOLD_TAG))(
     // A longer word, such as the ID of a finding, is something else.
     const pattern = new RegExp(`${name}(?![a-z])|\\|${name.slice(0, -1)}[|)]`);
     const users = sources.filter(({ file, code }) => file.endsWith(".ts") && pattern.test(code));
-    expect(users.map(({ file }) => file)).toEqual([expect.stringMatching(/^storage\//)]);
+    expect(users.map(({ file }) => file)).toEqual([expect.stringMatching(/^storage-tools\//)]);
   },
 );

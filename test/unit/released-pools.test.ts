@@ -11,7 +11,7 @@ import { readRecording, storiesOf, WITH_STORIES } from "../released/recordings.t
 import { type Simulator, simulate } from "../sim/simulator.ts";
 import { lvOn } from "../sim/thin-pools.ts";
 import { fakeHost } from "./fake-host.ts";
-import { expectCurrent, liveData, namesOn, transfers } from "./model/disks/thin/syncing.ts";
+import { expectCurrent, liveData, namesOn, transfers } from "./storage/thin/syncing.ts";
 
 const TIMEOUT_MS = 120_000;
 

@@ -1,28 +1,28 @@
 /** Reports the guests for which a failover of their site would find no recent backup, although they had or were promised one. */
 
 import { isFuture } from "../../ages.ts";
+import type { ClusterFacts } from "../../cluster/guests/cluster-facts.ts";
+import type { InspectedCluster } from "../../cluster/inspection/inspected.ts";
+import { inspectedSites } from "../../cluster/inspection/sites.ts";
+import { plannedOffline } from "../../cluster/inspection/votes.ts";
 import { formatGuests, utcTime } from "../../format.ts";
 import { clock } from "../../host/clock.ts";
-import type { ClusterFacts } from "../../model/guests/cluster-facts.ts";
-import type { InspectedCluster } from "../../model/inspection/inspected.ts";
-import { inspectedSites } from "../../model/inspection/sites.ts";
-import { plannedOffline } from "../../model/inspection/votes.ts";
-import { dataTimeOf } from "../../model/placement/assessment.ts";
-import { wantsBackup } from "../../model/protection-plan/backup.ts";
-import { expiryOf, isRecentBackup, pauseOfCopies } from "../../model/protection-plan/backup-age.ts";
+import { dataTimeOf } from "../../placement/assessment.ts";
+import type { Backup } from "../../pve/guests/backups.ts";
+import { usesFuse } from "../../pve/guests/fuse.ts";
+import type { GuestSetup } from "../../pve/guests/guest.ts";
+import { jobsOf } from "../../pve/replication/jobs.ts";
+import { longestPauseMs } from "../../pve/replication/schedule.ts";
+import { wantsBackup } from "../../replica-plan/backup.ts";
+import { expiryOf, isRecentBackup, pauseOfCopies } from "../../replica-plan/backup-age.ts";
 import {
   type BackupCopy,
   COPIES_STORAGE,
   COPIES_UNIT,
   NO_BACKUP_TAG,
   STOP_TAG,
-} from "../../model/records/backup-copies.ts";
-import { BACKUP_COPIES } from "../../model/settings/keys.ts";
-import type { Backup } from "../../pve/guests/backups.ts";
-import { usesFuse } from "../../pve/guests/fuse.ts";
-import type { GuestSetup } from "../../pve/guests/guest.ts";
-import { jobsOf } from "../../pve/replication/jobs.ts";
-import { longestPauseMs } from "../../pve/replication/schedule.ts";
+} from "../../state/records/backup-copies.ts";
+import { BACKUP_COPIES } from "../../state/settings/keys.ts";
 import type { Finding } from "../finding.ts";
 import { fixesOf, type GuestProtection } from "../guest-protection.ts";
 import { type GuestFacts, ifSitesAreLost } from "../site-loss.ts";

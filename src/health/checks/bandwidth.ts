@@ -1,10 +1,10 @@
+import type { InspectedCluster } from "../../cluster/inspection/inspected.ts";
 import { reasonOf } from "../../errors.ts";
 import { milliseconds } from "../../format.ts";
 import { rttFigures } from "../../host/ping.ts";
 import { isShaped } from "../../links/index.ts";
-import type { InspectedCluster } from "../../model/inspection/inspected.ts";
-import { parseUplinks } from "../../model/records/bandwidth.ts";
-import { NO_UPLINKS, shapeOf, type Uplinks } from "../../model/uplinks.ts";
+import { parseUplinks } from "../../state/records/bandwidth.ts";
+import { NO_UPLINKS, shapeOf, type Uplinks } from "../../state/uplinks.ts";
 import type { Check, Finding } from "../finding.ts";
 
 /** Checks the uplinks and their traffic shaping. Only saturation is reported if `tailmox bandwidth` was never used. */

@@ -1,9 +1,9 @@
 /** Reports a node whose bridges have lost their network cards, and explains why a node has no internet. */
 
+import type { InspectedNode } from "../../cluster/inspection/inspected.ts";
 import { INTERFACES, type MissingCard, type UplinkFault } from "../../host/cabling.ts";
 import { backupPath, type Host } from "../../host/host.ts";
 import { commandFailed, runOrThrow } from "../../host/run.ts";
-import type { InspectedNode } from "../../model/inspection/inspected.ts";
 import type { Finding } from "../finding.ts";
 
 type Cause = Pick<Finding, "what" | "fix" | "repair">;

@@ -1,9 +1,9 @@
 /** Finds the certificates whose renewal has failed. Each comes from another place, and has advice of its own. */
 
+import { RENEWAL_TIMER, RENEWAL_UNIT } from "../../cluster/access/web-interface.ts";
+import type { InspectedCluster, InspectedNode } from "../../cluster/inspection/inspected.ts";
 import { counted } from "../../format.ts";
 import { clock } from "../../host/clock.ts";
-import { RENEWAL_TIMER, RENEWAL_UNIT } from "../../model/access/web-interface.ts";
-import type { InspectedCluster, InspectedNode } from "../../model/inspection/inspected.ts";
 import { AUTHORITY_PATH, type Certificate } from "../../pve/web-certificate.ts";
 import type { Finding } from "../finding.ts";
 import { ownClockErrorMs } from "./clocks.ts";

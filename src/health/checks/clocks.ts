@@ -1,9 +1,9 @@
 /** Finds the clocks that are wrong, and what a wrong clock has left behind. */
 
+import { openCluster } from "../../cluster/cluster.ts";
+import type { InspectedCluster } from "../../cluster/inspection/inspected.ts";
 import { listed, longTime, utcTime } from "../../format.ts";
 import { CHECK_TIME_SERVICE, type ClockSkew } from "../../host/clock-skew.ts";
-import { openCluster } from "../../model/cluster.ts";
-import type { InspectedCluster } from "../../model/inspection/inspected.ts";
 import type { Check, Finding, Repair } from "../finding.ts";
 import { runAdvice } from "./data.ts";
 

@@ -1,9 +1,9 @@
+import { asRemoved, type InspectedCluster, type InspectedNode } from "../../cluster/inspection/inspected.ts";
+import { configVersionOf, newestConf } from "../../cluster/inspection/votes.ts";
 import { listed } from "../../format.ts";
 import { backupPath, type Host, readBytes } from "../../host/host.ts";
 import { waitFor } from "../../host/run.ts";
 import { parseSettingsFile, type TotemSettings } from "../../links/index.ts";
-import { asRemoved, type InspectedCluster, type InspectedNode } from "../../model/inspection/inspected.ts";
-import { configVersionOf, newestConf } from "../../model/inspection/votes.ts";
 import { parseCorosyncConf, sharedIds } from "../../pve/corosync/conf.ts";
 import { AUTHKEY, LOCAL_CONF, MASTER_CONF } from "../../pve/corosync/files.ts";
 import { isQuorate, requestReload, restartCorosync } from "../../pve/corosync/runtime.ts";

@@ -1,7 +1,7 @@
-import type { InspectedCluster } from "../../model/inspection/inspected.ts";
-import { savedFiles } from "../../model/merge/conflicts.ts";
-import { guestOf } from "../../model/merge/paths.ts";
-import type { Conflict } from "../../model/records/conflicts.ts";
+import type { InspectedCluster } from "../../cluster/inspection/inspected.ts";
+import { savedFiles } from "../../config-merge/conflicts.ts";
+import { guestOf } from "../../config-merge/paths.ts";
+import type { Conflict } from "../../state/records/conflicts.ts";
 import type { Finding } from "../finding.ts";
 
 /** Reports the changes that could not be merged after a split brain, until the owner has dealt with them. */

@@ -1,8 +1,8 @@
+import { readLoginProblems } from "../../cluster/access/root-login.ts";
+import type { Inspection } from "../../cluster/inspection/inspect.ts";
 import { HOSTS_TEMPLATE, readHostsManager } from "../../host/cloud-init.ts";
 import type { Reader } from "../../host/host.ts";
 import { inTailnetRange } from "../../ip.ts";
-import { readLoginProblems } from "../../model/access/root-login.ts";
-import type { Inspection } from "../../model/inspection/inspect.ts";
 import type { Finding } from "../finding.ts";
 import { ifInTime } from "../finding.ts";
 

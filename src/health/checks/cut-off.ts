@@ -1,11 +1,11 @@
+import { asRemoved, type InspectedCluster, type InspectedNode } from "../../cluster/inspection/inspected.ts";
+import { isStarting } from "../../cluster/inspection/node-facts.ts";
+import { inspectedSiteOf, inspectedSites } from "../../cluster/inspection/sites.ts";
+import { shutdownCommands } from "../../cluster/removed-node.ts";
 import { timeSpan } from "../../format.ts";
 import type { Host } from "../../host/host.ts";
 import { endpointOf, inTailnetRange } from "../../ip.ts";
-import { asRemoved, type InspectedCluster, type InspectedNode } from "../../model/inspection/inspected.ts";
-import { isStarting } from "../../model/inspection/node-facts.ts";
-import { inspectedSiteOf, inspectedSites } from "../../model/inspection/sites.ts";
-import { internetWaitOf } from "../../model/no-quorum/internet-wait.ts";
-import { shutdownCommands } from "../../model/removed-node.ts";
+import { internetWaitOf } from "../../quorum/no-quorum/internet-wait.ts";
 import { ENABLE_TUN, lockedOutWarning, SIGN_HOST } from "../../tailnet/cli/fit.ts";
 import { AFTER_HEADSCALE_LOGOUT, ownLoginServer } from "../../tailnet/cli/login.ts";
 import { DEFAULT_TAG } from "../../tailnet/cli/tailnet.ts";

@@ -1,6 +1,10 @@
+import {
+  failoversOf,
+  type InspectedCluster,
+  type InspectedNode,
+} from "../../cluster/inspection/inspected.ts";
+import { isStarting } from "../../cluster/inspection/node-facts.ts";
 import { formatGuests } from "../../format.ts";
-import { failoversOf, type InspectedCluster, type InspectedNode } from "../../model/inspection/inspected.ts";
-import { isStarting } from "../../model/inspection/node-facts.ts";
 import {
   describeObstacle,
   describeSavedData,
@@ -14,7 +18,7 @@ import {
   pointNameOf,
   shortName,
   spaceAdvice,
-} from "../../model/records/failovers.ts";
+} from "../../state/records/failovers.ts";
 import { shownName } from "../../storage-tools/volume-names.ts";
 import type { Check, Finding } from "../finding.ts";
 import { instanceOf } from "./instances.ts";

@@ -1,6 +1,6 @@
-import type { InspectedCluster } from "../../model/inspection/inspected.ts";
-import { plannedOffline, qdeviceHost, votesOf } from "../../model/inspection/votes.ts";
-import { FENCING_REASON, fencingDanger, fencingFix } from "../../model/votes.ts";
+import type { InspectedCluster } from "../../cluster/inspection/inspected.ts";
+import { plannedOffline, qdeviceHost, votesOf } from "../../cluster/inspection/votes.ts";
+import { FENCING_REASON, fencingDanger, fencingFix } from "../../cluster/votes.ts";
 import type { Finding } from "../finding.ts";
 
 /** HA is in use, and the cluster has no vote to spare. While a node has failed, that failure is the finding instead. */

@@ -1,18 +1,18 @@
-import { ensureStep } from "../../host/step.ts";
-import { inTailnetRange } from "../../ip.ts";
-import { admitCommand, planLanRule } from "../../model/access/lan-rule.ts";
+import { admitCommand, planLanRule } from "../../cluster/access/lan-rule.ts";
 import {
   admitPeersAdvice,
   formatOpenings,
   readFirewall,
   tailnetAccessOf,
   tailnetRuleSteps,
-} from "../../model/access/tailnet-rules.ts";
-import { firewallOf, type InspectedCluster, type InspectedNode } from "../../model/inspection/inspected.ts";
+} from "../../cluster/access/tailnet-rules.ts";
+import { firewallOf, type InspectedCluster, type InspectedNode } from "../../cluster/inspection/inspected.ts";
+import { ensureStep } from "../../host/step.ts";
+import { inTailnetRange } from "../../ip.ts";
 import { lockedOut } from "../../pve/firewall.ts";
 import type { Finding, Repair } from "../finding.ts";
 
-/** Finds the nodes that the Proxmox firewall closes to their LAN, now or as soon as it is enabled (src/model/access/lan-rule.ts). */
+/** Finds the nodes that the Proxmox firewall closes to their LAN, now or as soon as it is enabled (src/cluster/access/lan-rule.ts). */
 export function lanLockedOut({ members }: InspectedCluster): Finding[] {
   const nodes = members.filter(({ address }) => inTailnetRange(address));
   const outdated = (isWanted: boolean) =>
@@ -105,7 +105,7 @@ function isBlocked(node: InspectedNode, from: string): boolean {
   return lockedOut(firewallOf(node), [{ who: from, from }]).length > 0;
 }
 
-/** Finds the nodes whose firewall drops the other nodes' traffic (src/model/access/tailnet-rules.ts). */
+/** Finds the nodes whose firewall drops the other nodes' traffic (src/cluster/access/tailnet-rules.ts). */
 export function tailnetFiltered({ members }: InspectedCluster): Finding[] {
   const nodes = members.filter(({ address }) => inTailnetRange(address));
   // `lanAccess` is set only if both firewall files were read.

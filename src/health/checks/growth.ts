@@ -1,7 +1,7 @@
 /** The sentences with which a finding about space says what grows. Its figures are no part of its identity. */
 
 import { counted, listed, size } from "../../format.ts";
-import type { Consumer, Trend } from "../../model/space/trend.ts";
+import type { Consumer, Trend } from "../../space/trend.ts";
 
 const CONSUMERS: Readonly<Record<Consumer, string>> = {
   // This is all the rest, such as the owner's snapshots and, on ZFS, the node's files.

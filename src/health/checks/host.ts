@@ -1,10 +1,10 @@
 /** Checks what a node needs from its operating system: free space, the units that start at boot, and its host key. */
 
+import type { InspectedCluster, InspectedNode } from "../../cluster/inspection/inspected.ts";
 import { listed, size } from "../../format.ts";
 import type { FileSystem } from "../../host/free-space.ts";
 import { commandFailed, runOrThrow } from "../../host/run.ts";
-import type { InspectedCluster, InspectedNode } from "../../model/inspection/inspected.ts";
-import { systemFillOf } from "../../model/space/limits.ts";
+import { systemFillOf } from "../../space/limits.ts";
 import { poolOf } from "../../storage-tools/volume-names.ts";
 import type { Check, Finding } from "../finding.ts";
 import { shortPoolsOf } from "./space.ts";

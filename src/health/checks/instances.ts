@@ -1,11 +1,15 @@
 /** Compares where guests run with where they should run. */
 
-import { failoversOf, type InspectedCluster, type InspectedNode } from "../../model/inspection/inspected.ts";
-import { guestOf } from "../../model/merge/paths.ts";
-import { dueStart, isOfOutage, type OutageRecord, willBeStarted } from "../../model/records/failovers.ts";
-import { migrationState } from "../../model/records/migration.ts";
+import {
+  failoversOf,
+  type InspectedCluster,
+  type InspectedNode,
+} from "../../cluster/inspection/inspected.ts";
+import { guestOf } from "../../config-merge/paths.ts";
 import { configPath } from "../../pve/guests/guest.ts";
 import type { GuestProcess } from "../../pve/guests/processes.ts";
+import { dueStart, isOfOutage, type OutageRecord, willBeStarted } from "../../state/records/failovers.ts";
+import { migrationState } from "../../state/records/migration.ts";
 import type { Check, Finding } from "../finding.ts";
 import { neededGuestsAway, strayRouterAdvice } from "./needed-away.ts";
 

@@ -1,13 +1,13 @@
+import { planLanFallbacks } from "../../cluster/access/lan-fallback.ts";
+import type { InspectedCluster } from "../../cluster/inspection/inspected.ts";
+import { inspectedSiteOf } from "../../cluster/inspection/sites.ts";
 import { formatLanFallback, type LanFallback, ON_LAN_MARK } from "../../host/lan-fallback-file.ts";
 import { inTailnetRange } from "../../ip.ts";
-import { planLanFallbacks } from "../../model/access/lan-fallback.ts";
-import type { InspectedCluster } from "../../model/inspection/inspected.ts";
-import { inspectedSiteOf } from "../../model/inspection/sites.ts";
 import type { Check, Finding, Repair } from "../finding.ts";
 
 /**
  * Checks the LAN fallback, with which the nodes at one site keep working while the tailnet is unavailable
- * (src/model/access/lan-fallback.ts).
+ * (src/cluster/access/lan-fallback.ts).
  */
 export const lanFallbackChecks: readonly Check[] = [halfMoved, onLan, unknownLanAddresses];
 

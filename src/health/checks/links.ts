@@ -1,3 +1,5 @@
+import { FELT_LOSS } from "../../cluster/felt-loss.ts";
+import type { InspectedCluster, InspectedNode, PingCount } from "../../cluster/inspection/inspected.ts";
 import { counted } from "../../format.ts";
 import { oneWayLoss, rttFigures } from "../../host/ping.ts";
 import type { Link, Mesh } from "../../links/index.ts";
@@ -9,8 +11,6 @@ import {
   roughChanges,
   type TotemSettings,
 } from "../../links/index.ts";
-import { FELT_LOSS } from "../../model/felt-loss.ts";
-import type { InspectedCluster, InspectedNode, PingCount } from "../../model/inspection/inspected.ts";
 import { firstLink, linkPort, parseCorosyncConf } from "../../pve/corosync/conf.ts";
 import type { Check, Finding } from "../finding.ts";
 import { settingsOf } from "./configuration.ts";

@@ -1,17 +1,17 @@
 /** Finds what still names a LAN address that a node has given up, and repairs the sites after a move. */
 
 import { isIP } from "node:net";
+import { lanNameStep } from "../../cluster/access/lan-name.ts";
+import type { Cluster } from "../../cluster/cluster.ts";
+import { detectSites } from "../../cluster/detect-sites.ts";
+import type { InspectedCluster } from "../../cluster/inspection/inspected.ts";
+import { formatLayout, majorityWarnings } from "../../cluster/sites/layout.ts";
 import { ON_LAN_MARK } from "../../host/lan-fallback-file.ts";
 import { inTailnetRange } from "../../ip.ts";
-import { lanNameStep } from "../../model/access/lan-name.ts";
-import type { Cluster } from "../../model/cluster.ts";
-import { detectSites } from "../../model/detect-sites.ts";
-import type { InspectedCluster } from "../../model/inspection/inspected.ts";
-import { QDEVICE_MOVED, SITE_CHANGED } from "../../model/records/location.ts";
-import { QDEVICE_SITE, SITE } from "../../model/settings/keys.ts";
-import { forNode, writeSettings } from "../../model/settings/settings.ts";
-import { formatLayout, majorityWarnings } from "../../model/sites/layout.ts";
 import { parseCorosyncConf } from "../../pve/corosync/conf.ts";
+import { QDEVICE_MOVED, SITE_CHANGED } from "../../state/records/location.ts";
+import { QDEVICE_SITE, SITE } from "../../state/settings/keys.ts";
+import { forNode, writeSettings } from "../../state/settings/settings.ts";
 import { type Check, type Finding, repairOn } from "../finding.ts";
 
 export const movedChecks: readonly Check[] = [formerLanName, lostLinkAddress];

@@ -1,7 +1,7 @@
+import { ownNameBack } from "../../cluster/access/own-name.ts";
+import { asRemoved, type InspectedCluster } from "../../cluster/inspection/inspected.ts";
+import { describeSecondInstances, type RemovedNode, retireAdvice } from "../../cluster/removed-node.ts";
 import { inTailnetRange } from "../../ip.ts";
-import { ownNameBack } from "../../model/access/own-name.ts";
-import { asRemoved, type InspectedCluster } from "../../model/inspection/inspected.ts";
-import { describeSecondInstances, type RemovedNode, retireAdvice } from "../../model/removed-node.ts";
 import { linkAddress, parseCorosyncConf } from "../../pve/corosync/conf.ts";
 import type { Check, Finding } from "../finding.ts";
 

@@ -1,12 +1,12 @@
 /** Checks for nodes that depend on a guest which belongs to another node now, usually after a failover. */
 
-import { inspectedNeeds } from "../../model/guests/probed-needs.ts";
-import type { InspectedCluster, InspectedNode } from "../../model/inspection/inspected.ts";
-import { inspectedSettings } from "../../model/inspection/sites.ts";
-import { isOpen } from "../../model/records/failovers.ts";
-import { isSameSite } from "../../model/sites/sites.ts";
+import { inspectedNeeds } from "../../cluster/guests/probed-needs.ts";
+import type { InspectedCluster, InspectedNode } from "../../cluster/inspection/inspected.ts";
+import { inspectedSettings } from "../../cluster/inspection/sites.ts";
+import { isSameSite } from "../../cluster/sites/sites.ts";
 import { configPath } from "../../pve/guests/guest.ts";
 import type { GuestProcess } from "../../pve/guests/processes.ts";
+import { isOpen } from "../../state/records/failovers.ts";
 import type { Finding } from "../finding.ts";
 
 type Nodes = readonly InspectedNode[];

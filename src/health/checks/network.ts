@@ -1,6 +1,6 @@
+import type { NetworkFacts } from "../../cluster/guest-network/facts.ts";
+import { findNetworkProblems } from "../../cluster/guest-network/problems.ts";
 import { UserError } from "../../errors.ts";
-import type { NetworkFacts } from "../../model/network/facts.ts";
-import { findNetworkProblems } from "../../model/network/problems.ts";
 import type { Finding, Repair } from "../finding.ts";
 
 /** Plugs a guest's cards into the right bridges, and returns false if Proxmox or HA is working on the guest. */

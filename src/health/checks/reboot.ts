@@ -1,16 +1,16 @@
+import { neededAmong } from "../../cluster/guests/boot-needs.ts";
+import { inspectedNeeds } from "../../cluster/guests/probed-needs.ts";
+import type { InspectedCluster, InspectedNode } from "../../cluster/inspection/inspected.ts";
+import { isStarting } from "../../cluster/inspection/node-facts.ts";
+import { inspectedSettings } from "../../cluster/inspection/sites.ts";
+import { votesOf } from "../../cluster/inspection/votes.ts";
 import { formatGuests } from "../../format.ts";
 import { inTailnetRange } from "../../ip.ts";
-import { neededAmong } from "../../model/guests/boot-needs.ts";
-import { inspectedNeeds } from "../../model/guests/probed-needs.ts";
-import type { InspectedCluster, InspectedNode } from "../../model/inspection/inspected.ts";
-import { isStarting } from "../../model/inspection/node-facts.ts";
-import { inspectedSettings } from "../../model/inspection/sites.ts";
-import { votesOf } from "../../model/inspection/votes.ts";
-import { joinObstacles, type StartObstacle, whyNotCovered } from "../../model/no-quorum/coverage.ts";
-import { reportsMask } from "../../model/parts/masks.ts";
-import { GUESTS_UNIT, START_UNIT, UNFIT_PROBLEM } from "../../model/records/no-quorum.ts";
-import { START_WITHOUT_QUORUM, type StartMode } from "../../model/settings/keys.ts";
+import { reportsMask } from "../../parts/masks.ts";
 import type { GuestSetup } from "../../pve/guests/guest.ts";
+import { joinObstacles, type StartObstacle, whyNotCovered } from "../../quorum/no-quorum/coverage.ts";
+import { GUESTS_UNIT, START_UNIT, UNFIT_PROBLEM } from "../../state/records/no-quorum.ts";
+import { START_WITHOUT_QUORUM, type StartMode } from "../../state/settings/keys.ts";
 import type { Check, Finding } from "../finding.ts";
 import { instanceOf } from "./instances.ts";
 

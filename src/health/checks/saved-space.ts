@@ -1,9 +1,13 @@
-/** Asks the owner to delete saved data before it fills a pool. src/guests/restore/saved-space.ts measures it. */
+/** Asks the owner to delete saved data before it fills a pool. src/restore/saved-space.ts measures it. */
 
+import {
+  failoversOf,
+  type InspectedCluster,
+  type InspectedNode,
+} from "../../cluster/inspection/inspected.ts";
 import { size } from "../../format.ts";
-import { failoversOf, type InspectedCluster, type InspectedNode } from "../../model/inspection/inspected.ts";
-import { type FailoverRecord, formatSavedData, isWholeDisk, nameOf } from "../../model/records/failovers.ts";
-import { deletionCommand, type SavedInPool } from "../../model/records/saved-space.ts";
+import { type FailoverRecord, formatSavedData, isWholeDisk, nameOf } from "../../state/records/failovers.ts";
+import { deletionCommand, type SavedInPool } from "../../state/records/saved-space.ts";
 import { shownName } from "../../storage-tools/volume-names.ts";
 import type { Finding } from "../finding.ts";
 

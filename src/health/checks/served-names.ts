@@ -1,14 +1,14 @@
 /** Finds what a node still serves under a former DNS name, after the device or the tailnet has been renamed. */
 
-import type { Step } from "../../host/step.ts";
 import {
   fetchCertificate,
   PUBLISHES_HOSTNAME,
   scheduleRenewal,
   serveWeb,
   setCertificate,
-} from "../../model/access/web-interface.ts";
-import type { InspectedCluster, InspectedNode } from "../../model/inspection/inspected.ts";
+} from "../../cluster/access/web-interface.ts";
+import type { InspectedCluster, InspectedNode } from "../../cluster/inspection/inspected.ts";
+import type { Step } from "../../host/step.ts";
 import { isWebPage, type ServedName, serviceNameBeside } from "../../tailnet/cli/serve.ts";
 import { DASHBOARD_TARGET, MONITOR_HTTPS_PORT, serveDashboard } from "../dashboard-address.ts";
 import { type Finding, repairOn } from "../finding.ts";

@@ -1,13 +1,13 @@
 /** Reports where a node does not match the cluster's settings or its release (src/settings/apply.ts). */
 
+import type { Inspection } from "../../cluster/inspection/inspect.ts";
+import type { InspectedCluster, InspectedNode } from "../../cluster/inspection/inspected.ts";
+import { SHUT_OUT } from "../../cluster/removed-node.ts";
 import { versionThere } from "../../host/program.ts";
-import type { Inspection } from "../../model/inspection/inspect.ts";
-import type { InspectedCluster, InspectedNode } from "../../model/inspection/inspected.ts";
-import { maskProblem } from "../../model/parts/masks.ts";
-import { applyOn, compareOn, resultOfReports } from "../../model/parts/steps.ts";
-import { CONFIG_TIMER, CONFIG_UNIT, type PartReport } from "../../model/records/applied.ts";
-import { PROTECT_UNIT } from "../../model/records/protection.ts";
-import { SHUT_OUT } from "../../model/removed-node.ts";
+import { maskProblem } from "../../parts/masks.ts";
+import { applyOn, compareOn, resultOfReports } from "../../parts/steps.ts";
+import { CONFIG_TIMER, CONFIG_UNIT, type PartReport } from "../../state/records/applied.ts";
+import { PROTECT_UNIT } from "../../state/records/hold-units.ts";
 import { OLDEST_PEER, VERSION } from "../../version.ts";
 import type { Finding } from "../finding.ts";
 

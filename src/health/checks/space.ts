@@ -1,7 +1,7 @@
+import type { InspectedCluster, InspectedNode } from "../../cluster/inspection/inspected.ts";
+import { describeSpace, freeUpAdvice } from "../../cluster/storages/space.ts";
 import { formatGuests, size, utcTime } from "../../format.ts";
-import type { InspectedCluster, InspectedNode } from "../../model/inspection/inspected.ts";
-import { fillOf } from "../../model/space/limits.ts";
-import { describeSpace, freeUpAdvice } from "../../model/storages/space.ts";
+import { fillOf } from "../../space/limits.ts";
 import type { PoolSpace } from "../../storage-tools/pool.ts";
 import type { Check, Finding } from "../finding.ts";
 import { growthOf } from "./growth.ts";

@@ -1,10 +1,10 @@
+import type { Inspection } from "../../cluster/inspection/inspect.ts";
+import type { InspectedCluster } from "../../cluster/inspection/inspected.ts";
+import { readUnreadable, type UnreadableFile } from "../../cluster/inspection/probed-state.ts";
 import { reasonOf } from "../../errors.ts";
 import { withDeadline } from "../../host/run.ts";
 import { isClusterWide } from "../../host/state-file.ts";
-import type { Inspection } from "../../model/inspection/inspect.ts";
-import type { InspectedCluster } from "../../model/inspection/inspected.ts";
-import { readUnreadable, type UnreadableFile } from "../../model/inspection/probed-state.ts";
-import { identityOf } from "../../model/problem.ts";
+import { identityOf } from "../../state/problem.ts";
 import type { Finding } from "../finding.ts";
 
 /** A file in /etc/pve is the same on all nodes, and is reported once. */

@@ -1,5 +1,5 @@
-import type { InspectedCluster } from "../../model/inspection/inspected.ts";
-import { isStarting } from "../../model/inspection/node-facts.ts";
+import type { InspectedCluster } from "../../cluster/inspection/inspected.ts";
+import { isStarting } from "../../cluster/inspection/node-facts.ts";
 import { isSet } from "../../pve/guests/config.ts";
 import { type GuestSetup, isMeantToRun } from "../../pve/guests/guest.ts";
 import type { Finding } from "../finding.ts";

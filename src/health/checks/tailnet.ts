@@ -1,9 +1,9 @@
+import { coveredLanFix, coveredLans } from "../../cluster/access/subnet-routes.ts";
+import type { InspectedCluster, InspectedNode } from "../../cluster/inspection/inspected.ts";
+import { qdeviceHost, votesOf } from "../../cluster/inspection/votes.ts";
 import { inTailnetRange } from "../../ip.ts";
-import { coveredLanFix, coveredLans } from "../../model/access/subnet-routes.ts";
-import type { InspectedCluster, InspectedNode } from "../../model/inspection/inspected.ts";
-import { qdeviceHost, votesOf } from "../../model/inspection/votes.ts";
-import { isOnLan } from "../../model/records/network.ts";
 import { sameName } from "../../pve/types.ts";
+import { isOnLan } from "../../state/records/network.ts";
 import { expiryAdvice } from "../../tailnet/cli/fit.ts";
 import { changeSetting, isMagicDnsName, offCommand } from "../../tailnet/cli/settings.ts";
 import {

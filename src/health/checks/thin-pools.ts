@@ -1,12 +1,12 @@
 /** Reports what each node's tailmox-thin.service has recorded about its thin pools. */
 
+import type { InspectedCluster } from "../../cluster/inspection/inspected.ts";
+import { isStarting } from "../../cluster/inspection/node-facts.ts";
 import { utcTime } from "../../format.ts";
-import type { InspectedCluster } from "../../model/inspection/inspected.ts";
-import { isStarting } from "../../model/inspection/node-facts.ts";
-import { GIVE_UP_NOTE, THIN_SERVICE } from "../../model/parts/thin.ts";
-import type { PoolWatch, WatchedPool } from "../../model/records/thin-pools.ts";
-import { percentOf } from "../../model/space/limits.ts";
-import type { Trend } from "../../model/space/trend.ts";
+import { percentOf } from "../../space/limits.ts";
+import type { Trend } from "../../space/trend.ts";
+import type { PoolWatch, WatchedPool } from "../../state/records/thin-pools.ts";
+import { GIVE_UP_NOTE, THIN_SERVICE } from "../../storage/thin/part.ts";
 import { COUNT_LIMITS, describeCount, renewalAdvice } from "../../storage-tools/lvm/counters.ts";
 import { THRESHOLD_SETTING, thresholdAdvice } from "../../storage-tools/lvm/thresholds.ts";
 import type { Finding } from "../finding.ts";

@@ -1,6 +1,6 @@
+import type { Inspection } from "../../cluster/inspection/inspect.ts";
+import type { InspectedCluster } from "../../cluster/inspection/inspected.ts";
 import type { Host } from "../../host/host.ts";
-import type { Inspection } from "../../model/inspection/inspect.ts";
-import type { InspectedCluster } from "../../model/inspection/inspected.ts";
 import { keepsUids, UID_SINCE } from "../../pve/guests/uid.ts";
 import { readOffloadFault } from "../../tailnet/cli/offload.ts";
 import type { Check, Finding } from "../finding.ts";

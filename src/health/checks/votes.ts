@@ -1,7 +1,10 @@
-import { inTailnetRange } from "../../ip.ts";
-import { failoversOf, type InspectedCluster, type InspectedNode } from "../../model/inspection/inspected.ts";
-import { isStarting } from "../../model/inspection/node-facts.ts";
-import { inspectedSites } from "../../model/inspection/sites.ts";
+import {
+  failoversOf,
+  type InspectedCluster,
+  type InspectedNode,
+} from "../../cluster/inspection/inspected.ts";
+import { isStarting } from "../../cluster/inspection/node-facts.ts";
+import { inspectedSites } from "../../cluster/inspection/sites.ts";
 import {
   describeShutOut,
   newestConf,
@@ -9,12 +12,13 @@ import {
   qdeviceHost,
   votesOf,
   whoMayFail,
-} from "../../model/inspection/votes.ts";
-import { needsQdevice } from "../../model/records/qdevice.ts";
-import { failoverTarget } from "../../model/sites/arguments.ts";
-import { spareSentence } from "../../model/votes.ts";
+} from "../../cluster/inspection/votes.ts";
+import { failoverTarget } from "../../cluster/sites/arguments.ts";
+import { spareSentence } from "../../cluster/votes.ts";
+import { inTailnetRange } from "../../ip.ts";
 import { firstLink, linkPort, parseCorosyncConf } from "../../pve/corosync/conf.ts";
 import { withSecondVote } from "../../pve/quorum.ts";
+import { needsQdevice } from "../../state/records/qdevice.ts";
 import type { Check, Finding } from "../finding.ts";
 import { corosyncRepair } from "./configuration.ts";
 

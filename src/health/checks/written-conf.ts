@@ -1,5 +1,5 @@
-import type { InspectedCluster } from "../../model/inspection/inspected.ts";
-import { newestConf } from "../../model/inspection/votes.ts";
+import type { InspectedCluster } from "../../cluster/inspection/inspected.ts";
+import { newestConf } from "../../cluster/inspection/votes.ts";
 import { parseCorosyncConf, parseSections, type Section, sharedIds } from "../../pve/corosync/conf.ts";
 import { majorityOf } from "../../pve/quorum.ts";
 import type { Check, Finding } from "../finding.ts";

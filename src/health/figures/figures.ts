@@ -1,10 +1,10 @@
 /** Puts the owner's figures together (schema.ts). It is pure, and reads nothing that the health checks have not read. */
 
+import type { InspectedCluster } from "../../cluster/inspection/inspected.ts";
+import { inspectedSites } from "../../cluster/inspection/sites.ts";
+import type { Sites } from "../../cluster/sites/sites.ts";
 import { counted, listed } from "../../format.ts";
-import type { InspectedCluster } from "../../model/inspection/inspected.ts";
-import { inspectedSites } from "../../model/inspection/sites.ts";
-import { isTestVmid } from "../../model/records/scheduled-tests.ts";
-import type { Sites } from "../../model/sites/sites.ts";
+import { isTestVmid } from "../../state/records/scheduled-tests.ts";
 import { assessProtection, type GuestProtection } from "../guest-protection.ts";
 import { type GuestFacts, ifSitesAreLost } from "../site-loss.ts";
 import { type KnownGuests, locateGuests, withPresentOwners } from "../situation/guests.ts";

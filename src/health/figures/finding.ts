@@ -1,9 +1,9 @@
 /** Makes the heartbeat follow the verdict, if the owner has asked it to cover the protection of the guests. */
 
+import type { InspectedCluster } from "../../cluster/inspection/inspected.ts";
 import { formatGuests } from "../../format.ts";
-import type { InspectedCluster } from "../../model/inspection/inspected.ts";
-import { guestsOf } from "../../model/problem.ts";
-import { HEARTBEAT_COVERS } from "../../model/settings/keys.ts";
+import { guestsOf } from "../../state/problem.ts";
+import { HEARTBEAT_COVERS } from "../../state/settings/keys.ts";
 import type { Finding } from "../finding.ts";
 import { leavesUnprotected } from "../kinds.ts";
 import type { KnownGuests } from "../situation/guests.ts";

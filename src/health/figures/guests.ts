@@ -1,29 +1,29 @@
 /** Decides each guest's state. The assessment can be 20 minutes old, so the newer reports of the guest's node correct it. */
 
 import { isFuture } from "../../ages.ts";
+import type { ClusterFacts } from "../../cluster/guests/cluster-facts.ts";
+import { failoversOf, type InspectedCluster } from "../../cluster/inspection/inspected.ts";
+import { hasNoReplicaTag } from "../../cluster/replicas/remembered.ts";
 import { listed, size } from "../../format.ts";
-import type { ClusterFacts } from "../../model/guests/cluster-facts.ts";
-import { failoversOf, type InspectedCluster } from "../../model/inspection/inspected.ts";
 import {
   type Assessment,
   dataTimeOf,
   type LeftOutItem,
   needsConsent,
   verdictOf,
-} from "../../model/placement/assessment.ts";
-import { replicaNodes } from "../../model/placement/checks/unreplicated.ts";
-import { formatItem, volumeItem } from "../../model/placement/left-out.ts";
-import { failsOverUnasked, mayHaveRun } from "../../model/placement/selection.ts";
-import { isRecentBackup } from "../../model/protection-plan/backup-age.ts";
-import { leftOutDisks, stepOf } from "../../model/protection-plan/plan.ts";
-import { whyOf } from "../../model/protection-plan/wording.ts";
-import { isOpen } from "../../model/records/failovers.ts";
-import type { Ticket } from "../../model/records/tickets.ts";
-import { hasNoReplicaTag } from "../../model/replicas/remembered.ts";
-import { knownPoints } from "../../model/versions/known-points.ts";
+} from "../../placement/assessment.ts";
+import { replicaNodes } from "../../placement/checks/unreplicated.ts";
+import { formatItem, volumeItem } from "../../placement/left-out.ts";
+import { failsOverUnasked, mayHaveRun } from "../../placement/selection.ts";
 import type { GuestSetup } from "../../pve/guests/guest.ts";
+import { isRecentBackup } from "../../replica-plan/backup-age.ts";
+import { leftOutDisks, stepOf } from "../../replica-plan/plan.ts";
+import { whyOf } from "../../replica-plan/wording.ts";
+import { isOpen } from "../../state/records/failovers.ts";
+import type { Ticket } from "../../state/records/tickets.ts";
+import { knownPoints } from "../../versions/known-points.ts";
 import { isCopyLate } from "../checks/backups.ts";
-import { strandedGuests } from "../checks/protection.ts";
+import { strandedGuests } from "../checks/holds.ts";
 import { fixesOf, reachView, survives } from "../guest-protection.ts";
 import type { KnownGuests } from "../situation/guests.ts";
 import { missingNodes, namesOf } from "../situation/missing.ts";

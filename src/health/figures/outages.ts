@@ -1,10 +1,10 @@
 /** What to type if a site or a node fails, and where. During an outage, ../situation/ gives the answer instead. */
 
-import type { InspectedCluster } from "../../model/inspection/inspected.ts";
-import { inspectedSites } from "../../model/inspection/sites.ts";
-import { failoverTarget } from "../../model/sites/arguments.ts";
-import { quorumWithout } from "../../model/sites/layout.ts";
-import { siteWith } from "../../model/sites/sites.ts";
+import type { InspectedCluster } from "../../cluster/inspection/inspected.ts";
+import { inspectedSites } from "../../cluster/inspection/sites.ts";
+import { failoverTarget } from "../../cluster/sites/arguments.ts";
+import { quorumWithout } from "../../cluster/sites/layout.ts";
+import { siteWith } from "../../cluster/sites/sites.ts";
 import { tailnetNamesOf } from "../checks/votes.ts";
 import type { GuestFigures, OutagePlan } from "./schema.ts";
 

@@ -1,12 +1,12 @@
 /** What takes the space in each pool. The totals are current, and the parts are those of the pool's last sample. */
 
+import type { InspectedCluster, InspectedNode } from "../../cluster/inspection/inspected.ts";
 import { size } from "../../format.ts";
-import { listedPoolsOf } from "../../model/disks/probed.ts";
-import type { InspectedCluster, InspectedNode } from "../../model/inspection/inspected.ts";
-import type { NodeFacts } from "../../model/placement/node-facts.ts";
-import type { SpaceSample } from "../../model/records/space-samples.ts";
-import { type Capacity, fillOf } from "../../model/space/limits.ts";
-import { bytesOf, LARGE_CHANGE, samplesOf, type Trend } from "../../model/space/trend.ts";
+import type { NodeFacts } from "../../placement/node-facts.ts";
+import { type Capacity, fillOf } from "../../space/limits.ts";
+import { bytesOf, LARGE_CHANGE, samplesOf, type Trend } from "../../space/trend.ts";
+import type { SpaceSample } from "../../state/records/space-samples.ts";
+import { listedPoolsOf } from "../../storage/probed.ts";
 import { whenFull } from "../checks/growth.ts";
 import type { KnownGuests } from "../situation/guests.ts";
 import type { Figures, PoolFigures } from "./schema.ts";

@@ -1,7 +1,7 @@
 /** What the phases of situation.ts share. */
 
+import type { InspectedCluster } from "../../cluster/inspection/inspected.ts";
 import { unbreakableParts } from "../../command-spans.ts";
-import type { InspectedCluster } from "../../model/inspection/inspected.ts";
 import type { Finding } from "../finding.ts";
 import type { KnownGuests } from "./guests.ts";
 import type { Missing } from "./missing.ts";

@@ -4,9 +4,9 @@
  * findings that diagnose.ts drops are different: they would be wrong.
  */
 
-import type { InspectedCluster } from "../../model/inspection/inspected.ts";
-import { votesOf } from "../../model/inspection/votes.ts";
-import { involves } from "../../model/problem.ts";
+import type { InspectedCluster } from "../../cluster/inspection/inspected.ts";
+import { votesOf } from "../../cluster/inspection/votes.ts";
+import { involves } from "../../state/problem.ts";
 import type { Finding } from "../finding.ts";
 import { missingNodes, namesOf } from "./missing.ts";
 

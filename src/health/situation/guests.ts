@@ -1,18 +1,18 @@
 /** Where each guest is, and what an outage means for it. */
 
+import { isScheduledVmid } from "../../activity/test-failovers.ts";
 import { formatAgo, formatOld, isFuture } from "../../ages.ts";
+import type { GuestConfigs } from "../../cluster/guests/guest-configs.ts";
+import { failbackNodeOf } from "../../cluster/guests/left-out.ts";
+import { failoversOf, type InspectedCluster } from "../../cluster/inspection/inspected.ts";
 import { counted, longTime } from "../../format.ts";
-import type { GuestConfigs } from "../../model/guests/guest-configs.ts";
-import { failbackNodeOf } from "../../model/guests/left-out.ts";
-import { failoversOf, type InspectedCluster } from "../../model/inspection/inspected.ts";
-import { dataTimeOf, formatAdjustments, verdictOf } from "../../model/placement/assessment.ts";
-import { failsOverUnasked, mayHaveRun } from "../../model/placement/selection.ts";
-import { type FailoverRecord, isDisplaced } from "../../model/records/failovers.ts";
-import { isScheduledVmid } from "../../model/test-failovers.ts";
-import { isClone } from "../../model/versions/clone-config.ts";
+import { dataTimeOf, formatAdjustments, verdictOf } from "../../placement/assessment.ts";
+import { failsOverUnasked, mayHaveRun } from "../../placement/selection.ts";
 import { isSet } from "../../pve/guests/config.ts";
 import { isMeantToRun } from "../../pve/guests/guest.ts";
 import { isRecoveredByHa } from "../../pve/ha/rules.ts";
+import { type FailoverRecord, isDisplaced } from "../../state/records/failovers.ts";
+import { isClone } from "../../versions/clone-config.ts";
 import { assessProtection, type GuestProtection } from "../guest-protection.ts";
 import type { GuestFacts } from "../site-loss.ts";
 import type { AffectedGuest, LocatedGuest } from "./schema.ts";

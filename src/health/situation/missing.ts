@@ -1,9 +1,9 @@
 /** Sorts the nodes that corosync does not see by what is known about them. */
 
-import type { InspectedCluster, InspectedNode } from "../../model/inspection/inspected.ts";
-import { inspectedSites } from "../../model/inspection/sites.ts";
-import { plannedOffline, votesOf } from "../../model/inspection/votes.ts";
-import { type Site, siteWith } from "../../model/sites/sites.ts";
+import type { InspectedCluster, InspectedNode } from "../../cluster/inspection/inspected.ts";
+import { inspectedSites } from "../../cluster/inspection/sites.ts";
+import { plannedOffline, votesOf } from "../../cluster/inspection/votes.ts";
+import { type Site, siteWith } from "../../cluster/sites/sites.ts";
 import { failedSiteOf } from "../checks/votes.ts";
 
 export interface Missing {

@@ -1,14 +1,14 @@
 /** The answer while a node or a site is unreachable, before and after its failover. */
 
 import { ageOf } from "../../ages.ts";
+import { isStarting } from "../../cluster/inspection/node-facts.ts";
+import { inspectedSites } from "../../cluster/inspection/sites.ts";
+import { inspectedPrimary, votesOf } from "../../cluster/inspection/votes.ts";
+import { formatSite } from "../../cluster/sites/arguments.ts";
+import { siteWith } from "../../cluster/sites/sites.ts";
 import { counted, listed, longTime } from "../../format.ts";
-import { isStarting } from "../../model/inspection/node-facts.ts";
-import { inspectedSites } from "../../model/inspection/sites.ts";
-import { inspectedPrimary, votesOf } from "../../model/inspection/votes.ts";
-import { isCovered, whyLocked } from "../../model/no-quorum/coverage.ts";
-import { dueStart, isOpen, willBeStarted } from "../../model/records/failovers.ts";
-import { formatSite } from "../../model/sites/arguments.ts";
-import { siteWith } from "../../model/sites/sites.ts";
+import { isCovered, whyLocked } from "../../quorum/no-quorum/coverage.ts";
+import { dueStart, isOpen, willBeStarted } from "../../state/records/failovers.ts";
 import { sentenceOf } from "../finding.ts";
 import { type Answer, fixOf, isOrAre, type Scene } from "./answer.ts";
 import { countRunning, describeRunning, failoverRecords, movedGuest, strandedGuests } from "./guests.ts";

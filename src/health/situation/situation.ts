@@ -3,16 +3,16 @@
  * dashboard and the alerts give the same answer from the same facts.
  */
 
+import { failoversOf, type InspectedCluster } from "../../cluster/inspection/inspected.ts";
+import { votesOf } from "../../cluster/inspection/votes.ts";
 import { counted, formatGuests, listed } from "../../format.ts";
-import { failoversOf, type InspectedCluster } from "../../model/inspection/inspected.ts";
-import { votesOf } from "../../model/inspection/votes.ts";
 import {
   describeSavedData,
   hasSavedData,
   isOpen,
   isRestorePoint,
   shortName,
-} from "../../model/records/failovers.ts";
+} from "../../state/records/failovers.ts";
 import { causeOf } from "../diagnose.ts";
 import { type Finding, sentenceOf } from "../finding.ts";
 import { type Answer, fixOf, isOrAre, type Scene } from "./answer.ts";
@@ -69,7 +69,7 @@ export function assessSituation(
   };
 }
 
-/** Proxmox keeps its lock if ZFS refuses to destroy a snapshot (src/guests/restore/scheduled/repair.ts). */
+/** Proxmox keeps its lock if ZFS refuses to destroy a snapshot (src/restore/scheduled/repair.ts). */
 function describeDeletions(known: KnownGuests | undefined): string[] {
   return (known?.guests ?? [])
     .filter(({ settings }) => settings.get("lock") === "snapshot-delete")

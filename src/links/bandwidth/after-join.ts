@@ -1,9 +1,9 @@
+import type { Cluster } from "../../cluster/cluster.ts";
 import { UserError } from "../../errors.ts";
 import type { Ui } from "../../host/ui.ts";
-import type { Cluster } from "../../model/cluster.ts";
-import { readUplinks, updateUplinks } from "../../model/records/bandwidth.ts";
-import { formatRate, SLOW_MBIT, type Way, withoutSamples, withSamples } from "../../model/uplinks.ts";
 import type { ClusterNode, ClusterStatus } from "../../pve/types.ts";
+import { readUplinks, updateUplinks } from "../../state/records/bandwidth.ts";
+import { formatRate, SLOW_MBIT, type Way, withoutSamples, withSamples } from "../../state/uplinks.ts";
 import { crashWarnings } from "../../tailnet/cli/offload.ts";
 import { measureLink } from "./measure.ts";
 import { isPortAllowed } from "./migration.ts";

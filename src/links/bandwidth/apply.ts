@@ -7,8 +7,8 @@ import { commandFailed, runOrThrow } from "../../host/run.ts";
 import { runTransient } from "../../host/transient.ts";
 import type { StepDisplay } from "../../host/ui.ts";
 import { installUnit, removeUnit, stopUnit } from "../../host/unit.ts";
-import { readShaping, SHAPER } from "../../model/records/bandwidth.ts";
 import { readCorosyncState } from "../../pve/corosync/runtime.ts";
+import { readShaping, SHAPER } from "../../state/records/bandwidth.ts";
 import { type NodeUplink, SHAPER_SERVICE, SHAPER_WATCH } from "./shaper.ts";
 
 // Traffic shaping is switched on in two stages, because a mistake would also cut the SSH connection that could repair it.

@@ -1,7 +1,7 @@
 import { UserError } from "../../errors.ts";
 import type { Reader } from "../../host/host.ts";
-import { between, type Uplinks, type Way } from "../../model/uplinks.ts";
 import { type CorosyncState, readCorosyncState } from "../../pve/corosync/runtime.ts";
+import { between, type Uplinks, type Way } from "../../state/uplinks.ts";
 import { type StreamEnd, type StreamLimits, stream, WIRE_SHARE } from "./stream.ts";
 
 /** 3 s lets a long-distance stream reach full speed. From about 500 Mbit/s on, the size limit ends it first. */

@@ -1,9 +1,9 @@
+import type { Cluster } from "../../cluster/cluster.ts";
 import { UserError } from "../../errors.ts";
 import type { Host } from "../../host/host.ts";
-import type { Cluster } from "../../model/cluster.ts";
-import { readUplinks } from "../../model/records/bandwidth.ts";
-import { onlyOf, type Uplinks } from "../../model/uplinks.ts";
 import { timeWrite } from "../../pve/files/probes.ts";
+import { readUplinks } from "../../state/records/bandwidth.ts";
+import { onlyOf, type Uplinks } from "../../state/uplinks.ts";
 import { type Roster, readRoster } from "../latency/roster.ts";
 import { isShaped, type NodeUplink, readNodeUplink } from "./shaper.ts";
 

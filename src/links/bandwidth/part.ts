@@ -4,16 +4,17 @@ import { obstacleOf, reasonOf, throwAll, UserError } from "../../errors.ts";
 import type { Host } from "../../host/host.ts";
 import type { StepResult } from "../../host/step.ts";
 import { hasFiles } from "../../host/unit.ts";
-import type { Part, PartContext, PartPlan, PartStep } from "../../model/parts/part.ts";
-import { attempt, forgetAttempts, readAttempts } from "../../model/parts/runner.ts";
-import type { Problem } from "../../model/problem.ts";
+import type { Part, PartContext, PartPlan, PartStep } from "../../parts/part.ts";
+import { attempt, forgetAttempts, readAttempts } from "../../parts/runner.ts";
+import { readNodeList } from "../../pve/corosync/files.ts";
+import type { Problem } from "../../state/problem.ts";
 import {
   readShaping,
   readUplinks,
   SHAPER,
   type Shaping,
   updateUplinks,
-} from "../../model/records/bandwidth.ts";
+} from "../../state/records/bandwidth.ts";
 import {
   onlyOf,
   readRouter,
@@ -23,8 +24,7 @@ import {
   type Uplinks,
   withShaping,
   withUnshaped,
-} from "../../model/uplinks.ts";
-import { readNodeList } from "../../pve/corosync/files.ts";
+} from "../../state/uplinks.ts";
 import { isPersistent, shapeNodes, unshape } from "./apply.ts";
 import { enterRatesAdvice, sampleLink } from "./sample.ts";
 import { parseShaper, SHAPER_SERVICE, SHAPER_WATCH, shaperFor } from "./shaper.ts";

@@ -1,10 +1,10 @@
+import type { Cluster } from "../../cluster/cluster.ts";
 import { UserError } from "../../errors.ts";
 import type { Host } from "../../host/host.ts";
 import { agreed, type Consent, type Ui } from "../../host/ui.ts";
-import type { Cluster } from "../../model/cluster.ts";
-import { updateUplinks } from "../../model/records/bandwidth.ts";
-import { formatRate, type Uplinks, withShaping, withUnshaped } from "../../model/uplinks.ts";
 import { goesThroughTunnel, readMigration, setMigration } from "../../pve/datacenter.ts";
+import { updateUplinks } from "../../state/records/bandwidth.ts";
+import { formatRate, type Uplinks, withShaping, withUnshaped } from "../../state/uplinks.ts";
 import { isPersistent, shapeNodes, unshapeNodes } from "./apply.ts";
 import { type MigrationPlan, planMigration } from "./migration.ts";
 import type { BandwidthFacts } from "./nodes.ts";

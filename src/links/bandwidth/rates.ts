@@ -1,8 +1,8 @@
+import type { Cluster } from "../../cluster/cluster.ts";
 import { isoNow } from "../../host/clock.ts";
 import type { Host } from "../../host/host.ts";
 import { agreed, type Consent, type Ui } from "../../host/ui.ts";
-import type { Cluster } from "../../model/cluster.ts";
-import { readUplinks, updateUplinks } from "../../model/records/bandwidth.ts";
+import { readUplinks, updateUplinks } from "../../state/records/bandwidth.ts";
 import {
   formatRate,
   onlyOf,
@@ -10,7 +10,7 @@ import {
   type Uplinks,
   withGiven,
   withMeasured,
-} from "../../model/uplinks.ts";
+} from "../../state/uplinks.ts";
 import { offloadWarnings } from "../../tailnet/cli/offload.ts";
 import { LIMITS, limitsFor, measureWays, waysAmong } from "./measure.ts";
 import { type BandwidthFacts, nodeRows } from "./nodes.ts";

@@ -1,13 +1,13 @@
 /** Measures a link of a node whose rates the owner has not recorded, so that it can be shaped unattended. */
 
+import type { Cluster } from "../../cluster/cluster.ts";
 import { UserError } from "../../errors.ts";
 import { clock } from "../../host/clock.ts";
 import type { Reader } from "../../host/host.ts";
 import { commandFailed, runOrThrow } from "../../host/run.ts";
-import type { Cluster } from "../../model/cluster.ts";
-import { updateUplinks } from "../../model/records/bandwidth.ts";
-import { SLOW_MBIT, withSamples } from "../../model/uplinks.ts";
 import { addressOf } from "../../pve/nodes.ts";
+import { updateUplinks } from "../../state/records/bandwidth.ts";
+import { SLOW_MBIT, withSamples } from "../../state/uplinks.ts";
 import { crashWarnings } from "../../tailnet/cli/offload.ts";
 import { readTailnet } from "../../tailnet/cli/tailnet.ts";
 import { LIMITS, measureLink } from "./measure.ts";

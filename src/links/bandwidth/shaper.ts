@@ -2,8 +2,8 @@ import type { Host } from "../../host/host.ts";
 import { fillIn } from "../../host/script.ts";
 import { unitArgument, unitFile } from "../../host/unit.ts";
 import { unix } from "../../host/unix-text.ts";
-import { readShaping, SHAPER, type Shaping } from "../../model/records/bandwidth.ts";
-import { type Shape, shapeOf, type Uplinks } from "../../model/uplinks.ts";
+import { readShaping, SHAPER, type Shaping } from "../../state/records/bandwidth.ts";
+import { type Shape, shapeOf, type Uplinks } from "../../state/uplinks.ts";
 import SHAPER_TEMPLATE from "./shaper.sh" with { type: "text" };
 import { PROBE_PORT } from "./stream.ts";
 

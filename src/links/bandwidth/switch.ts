@@ -1,9 +1,9 @@
 /** What `tailmox bandwidth` and `tailmox config set traffic-shaping` share. */
 
+import type { Cluster } from "../../cluster/cluster.ts";
 import { wrap } from "../../format.ts";
 import type { Consent, Ui } from "../../host/ui.ts";
-import type { Cluster } from "../../model/cluster.ts";
-import { readUplinks, SHAPER } from "../../model/records/bandwidth.ts";
+import { readUplinks, SHAPER } from "../../state/records/bandwidth.ts";
 import { isPersistent } from "./apply.ts";
 import { type BandwidthFacts, readBandwidthFacts, readUndoFacts } from "./nodes.ts";
 import { applyShaping, offlineNodes, undoShaping } from "./plan.ts";

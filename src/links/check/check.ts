@@ -1,9 +1,9 @@
+import { readMembership } from "../../cluster/membership.ts";
+import { findPeer } from "../../cluster/peers.ts";
 import { UserError } from "../../errors.ts";
 import { counted } from "../../format.ts";
 import type { Host } from "../../host/host.ts";
 import type { Progress } from "../../host/ui.ts";
-import { readMembership } from "../../model/membership.ts";
-import { findPeer } from "../../model/peers.ts";
 import { readLocalNode } from "../../pve/node.ts";
 import { assertFit } from "../../tailnet/cli/fit.ts";
 import { readTailnet } from "../../tailnet/cli/tailnet.ts";

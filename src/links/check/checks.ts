@@ -1,9 +1,9 @@
+import { coveredLanFix, coveredLans, type Routing, readRouting } from "../../cluster/access/subnet-routes.ts";
+import type { Finding, Obstacle } from "../../cluster/peers.ts";
 import { CHECK_TIME_SERVICE, type ClockSkew } from "../../host/clock-skew.ts";
 import type { Reader, TcpAnswer } from "../../host/host.ts";
 import { type Lan, readLans } from "../../host/network.ts";
 import { type Echoes, type PacketSizes, rttFigures } from "../../host/ping.ts";
-import { coveredLanFix, coveredLans, type Routing, readRouting } from "../../model/access/subnet-routes.ts";
-import type { Finding, Obstacle } from "../../model/peers.ts";
 import type { Path, Prefs, TailnetStatus } from "../../tailnet/cli/tailnet.ts";
 
 /** This many pings give a median and a first estimate of loss. `tailmox latency` can send more. */

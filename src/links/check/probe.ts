@@ -1,7 +1,7 @@
+import type { Finding, Obstacle } from "../../cluster/peers.ts";
 import { askWebClock, type ClockSkew } from "../../host/clock-skew.ts";
 import type { Host, TcpAnswer } from "../../host/host.ts";
 import { type Echoes, type PacketSizes, pingHost, tryPacketSizes } from "../../host/ping.ts";
-import type { Finding, Obstacle } from "../../model/peers.ts";
 import type { KnetStats } from "../../pve/corosync/cmap.ts";
 import { readLinkStats } from "../../pve/corosync/runtime.ts";
 import { parsePveVersion, readNodeVersion } from "../../pve/node.ts";

@@ -1,9 +1,9 @@
+import { commonCode, type Finding, type Obstacle } from "../../cluster/peers.ts";
 import type { ErrorCode } from "../../errors.ts";
 import { alignColumns, milliseconds } from "../../format.ts";
 import type { TcpAnswer } from "../../host/host.ts";
 import { rttFigures } from "../../host/ping.ts";
 import type { Phase } from "../../host/ui.ts";
-import { commonCode, type Finding, type Obstacle } from "../../model/peers.ts";
 import { formatPath, type Path } from "../../tailnet/cli/tailnet.ts";
 import type { LocalEnd, ReachedPeer } from "./probe.ts";
 import type { UdpResult } from "./udp.ts";

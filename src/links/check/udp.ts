@@ -1,4 +1,4 @@
-import type { Finding, Obstacle } from "../../model/peers.ts";
+import type { Finding, Obstacle } from "../../cluster/peers.ts";
 import type { KnetStats } from "../../pve/corosync/cmap.ts";
 import type { BeaconAnswer, Echo } from "../discovery/beacon-client.ts";
 import { LINK0_PORT } from "../discovery/beacon-protocol.ts";

@@ -1,7 +1,7 @@
+import { type Called, calledOf, type Peer } from "../../cluster/peers.ts";
 import { UserError } from "../../errors.ts";
 import type { Host } from "../../host/host.ts";
 import type { Ask, Phase, Ui } from "../../host/ui.ts";
-import { type Called, calledOf, type Peer } from "../../model/peers.ts";
 import type { Beacon } from "./beacon.ts";
 import { askBeacon } from "./beacon-client.ts";
 import { completeMemberships, formatMembership } from "./claims.ts";

@@ -1,8 +1,8 @@
 import { createSocket } from "node:dgram";
+import { readMembership } from "../../cluster/membership.ts";
 import { UserError } from "../../errors.ts";
 import type { Host } from "../../host/host.ts";
 import { waitFor } from "../../host/run.ts";
-import { readMembership } from "../../model/membership.ts";
 import { linkPort } from "../../pve/corosync/conf.ts";
 import { askBeacon, type BeaconAnswer } from "./beacon-client.ts";
 import type { BeaconFacts } from "./beacon-protocol.ts";

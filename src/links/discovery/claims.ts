@@ -1,5 +1,5 @@
+import type { Peer, PeerMembership } from "../../cluster/peers.ts";
 import { counted } from "../../format.ts";
-import type { Peer, PeerMembership } from "../../model/peers.ts";
 import type { ClusterStatus } from "../../pve/types.ts";
 
 /** What a host says about itself, and the evidence that confirms it. */

@@ -1,12 +1,12 @@
 import { ZodError } from "zod";
+import { readMembership } from "../../cluster/membership.ts";
+import { type Called, isCalled, type PeerMembership } from "../../cluster/peers.ts";
 import { messageOf } from "../../errors.ts";
 import { lastLines } from "../../format.ts";
 import { offerPassword } from "../../host/askpass.ts";
 import { clock } from "../../host/clock.ts";
 import type { Host, HostKey } from "../../host/host.ts";
 import { presentedHostKey, sshFromMember } from "../../host/ssh.ts";
-import { readMembership } from "../../model/membership.ts";
-import { type Called, isCalled, type PeerMembership } from "../../model/peers.ts";
 import type { ClusterStatus } from "../../pve/types.ts";
 import { wakePath } from "../../tailnet/cli/ping.ts";
 import type { BeaconAnswer } from "./beacon-client.ts";

@@ -1,8 +1,8 @@
+import { type Called, findPeer, isCalled } from "../../cluster/peers.ts";
 import { UserError } from "../../errors.ts";
 import { givenLines } from "../../host/given-file.ts";
 import { keepSecret } from "../../host/log.ts";
 import { answersTo } from "../../host/names.ts";
-import { type Called, findPeer, isCalled } from "../../model/peers.ts";
 
 /** Root passwords. Each belongs to the one host that the user named, and is never sent to another. */
 export interface Passwords {

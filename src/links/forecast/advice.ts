@@ -1,4 +1,4 @@
-import { FELT_LOSS } from "../../model/felt-loss.ts";
+import { FELT_LOSS } from "../../cluster/felt-loss.ts";
 import { ringFigures } from "./delays.ts";
 import type { Link } from "./matrix.ts";
 import { linkOf, linksOf, type Mesh, nameOf, without } from "./mesh.ts";

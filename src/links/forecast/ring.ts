@@ -1,5 +1,5 @@
+import type { RingPosition } from "../../cluster/peers.ts";
 import { UserError } from "../../errors.ts";
-import type { RingPosition } from "../../model/peers.ts";
 import type { ClusterNode } from "../../pve/types.ts";
 import type { LatencyMatrix, Link } from "./matrix.ts";
 import { fullMesh, linkOf, type Mesh, nameOf } from "./mesh.ts";

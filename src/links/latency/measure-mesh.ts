@@ -1,5 +1,5 @@
+import type { Cluster } from "../../cluster/cluster.ts";
 import type { Progress } from "../../host/ui.ts";
-import type { Cluster } from "../../model/cluster.ts";
 import { checkedMatrix, type LatencyMatrix } from "../forecast/matrix.ts";
 import { fullMesh, type Mesh, without, withUnmeasured } from "../forecast/mesh.ts";
 import { matrixFile } from "./matrix-file.ts";

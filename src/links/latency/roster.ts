@@ -1,9 +1,9 @@
 import { isIP } from "node:net";
+import { readMembership } from "../../cluster/membership.ts";
 import { UserError } from "../../errors.ts";
 import type { Reader } from "../../host/host.ts";
 import { resolveName } from "../../host/network.ts";
 import { isMissing } from "../../host/run.ts";
-import { readMembership } from "../../model/membership.ts";
 import { ask } from "../../pve/ask.ts";
 import { readNodeName } from "../../pve/node.ts";
 import type { ClusterStatus } from "../../pve/types.ts";

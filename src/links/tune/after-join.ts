@@ -1,8 +1,8 @@
+import type { Cluster } from "../../cluster/cluster.ts";
 import { UserError } from "../../errors.ts";
 import type { Reader } from "../../host/host.ts";
 import type { Step } from "../../host/step.ts";
 import type { Ui } from "../../host/ui.ts";
-import type { Cluster } from "../../model/cluster.ts";
 import { MASTER_CONF } from "../../pve/corosync/files.ts";
 import type { ClusterStatus } from "../../pve/types.ts";
 import { FORECAST_DEFAULTS, isWorthTuning } from "../forecast/forecast.ts";

@@ -1,7 +1,7 @@
+import type { Cluster } from "../../cluster/cluster.ts";
 import { UserError } from "../../errors.ts";
 import type { Host } from "../../host/host.ts";
 import { pollUntil } from "../../host/run.ts";
-import type { Cluster } from "../../model/cluster.ts";
 import { type ConfNode, firstLink, linkPort, parseCorosyncConf } from "../../pve/corosync/conf.ts";
 import { type CorosyncState, readCorosyncState } from "../../pve/corosync/runtime.ts";
 import { sameName } from "../../pve/types.ts";

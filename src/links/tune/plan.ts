@@ -1,14 +1,14 @@
 import { randomBytes } from "node:crypto";
+import type { Cluster } from "../../cluster/cluster.ts";
+import { cannotDoWithout, formatAway } from "../../cluster/planned-absence.ts";
 import { UserError } from "../../errors.ts";
 import { clock } from "../../host/clock.ts";
 import type { Host, Reader } from "../../host/host.ts";
 import { uninterrupted } from "../../host/interrupt.ts";
 import { agreed, type Consent, type Progress, type Ui } from "../../host/ui.ts";
-import type { Cluster } from "../../model/cluster.ts";
-import { cannotDoWithout, formatAway } from "../../model/planned-absence.ts";
-import { TUNE_STATE } from "../../model/records/tune.ts";
 import { type ConfEdit, presentValues } from "../../pve/corosync/conf.ts";
 import { MASTER_CONF } from "../../pve/corosync/files.ts";
+import { TUNE_STATE } from "../../state/records/tune.ts";
 import { FORECAST_DEFAULTS } from "../forecast/forecast.ts";
 import { chooseSettings } from "../forecast/settings.ts";
 import {

@@ -1,9 +1,9 @@
+import { GUARD_UNIT } from "../../cluster/lock.ts";
 import { UserError } from "../../errors.ts";
 import type { Host, Reader } from "../../host/host.ts";
 import type { Failure } from "../../host/run.ts";
 import { fillIn } from "../../host/script.ts";
 import { installUnit, isActive, removeUnit, unitFile, unitPath } from "../../host/unit.ts";
-import { GUARD_UNIT } from "../../model/lock.ts";
 import type { TuneTexts } from "../forecast/timers.ts";
 import GUARD_TEMPLATE from "./tune-guard.sh" with { type: "text" };
 

@@ -1,14 +1,14 @@
+import type { Cluster } from "../../cluster/cluster.ts";
 import { messageOf, UserError } from "../../errors.ts";
 import { clock, isoNow } from "../../host/clock.ts";
 import type { Host } from "../../host/host.ts";
 import { pollUntil, waitFor } from "../../host/run.ts";
 import type { ShownStep, StepDisplay } from "../../host/ui.ts";
-import type { Cluster } from "../../model/cluster.ts";
-import { writeState } from "../../model/records/access.ts";
-import { TUNE_STATE, type TuneRecord } from "../../model/records/tune.ts";
 import type { ConfEdit } from "../../pve/corosync/conf.ts";
 import { LOCAL_CONF, MASTER_CONF } from "../../pve/corosync/files.ts";
 import { readCorosyncState, reloadAll } from "../../pve/corosync/runtime.ts";
+import { writeState } from "../../state/records/access.ts";
+import { TUNE_STATE, type TuneRecord } from "../../state/records/tune.ts";
 import type { TotemSettings, TuneTexts } from "../forecast/timers.ts";
 import { faults } from "./nodes.ts";
 import { armTuneGuard, disarmTuneGuard, guardDirectory, isGuarded } from "./tune-guard.ts";

@@ -4,6 +4,15 @@ import { clock } from "../../host/clock.ts";
 import type { Host, Reader } from "../../host/host.ts";
 import { pollUntil } from "../../host/run.ts";
 import { unix } from "../../host/unix-text.ts";
+import { readGuestNumbers, readPve } from "../../pve/files/pve-files.ts";
+import { changePve, type PveChange } from "../../pve/files/write.ts";
+import { parseGuestConfig } from "../../pve/guests/config.ts";
+import { configFolders, relativeConfigPath } from "../../pve/guests/guest.ts";
+import { renameInBackupDefaults, VZDUMP_CONF, withStorageIds } from "../../pve/guests/storage-names.ts";
+import { readTakenUids, withoutTakenUid } from "../../pve/guests/taken-uids.ts";
+import { uidOf } from "../../pve/guests/uid.ts";
+import { parseVmidRules, USED_VMIDS, type VmidRules, withUsedVmids } from "../../pve/guests/vmids.ts";
+import { AUTHORITY_PATH } from "../../pve/web-certificate.ts";
 import {
   forgetRecord,
   formatOwed,
@@ -14,17 +23,8 @@ import {
   readRecords,
   setAside,
   writeRecord,
-} from "../../model/records/imports.ts";
-import { readLeftCluster } from "../../model/records/left-cluster.ts";
-import { readGuestNumbers, readPve } from "../../pve/files/pve-files.ts";
-import { changePve, type PveChange } from "../../pve/files/write.ts";
-import { parseGuestConfig } from "../../pve/guests/config.ts";
-import { configFolders, relativeConfigPath } from "../../pve/guests/guest.ts";
-import { renameInBackupDefaults, VZDUMP_CONF, withStorageIds } from "../../pve/guests/storage-names.ts";
-import { readTakenUids, withoutTakenUid } from "../../pve/guests/taken-uids.ts";
-import { uidOf } from "../../pve/guests/uid.ts";
-import { parseVmidRules, USED_VMIDS, type VmidRules, withUsedVmids } from "../../pve/guests/vmids.ts";
-import { AUTHORITY_PATH } from "../../pve/web-certificate.ts";
+} from "../../state/records/imports.ts";
+import { readLeftCluster } from "../../state/records/left-cluster.ts";
 import { type ArchiveSurvey, protectArchives } from "./archives.ts";
 import { vmidsInJobs } from "./jobs.ts";
 import { type Guest, guestList, type Merge, mergePve, withoutChanges } from "./merge.ts";

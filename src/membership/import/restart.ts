@@ -4,9 +4,9 @@ import { combined, obstacleOf, throwAll, UserError } from "../../errors.ts";
 import { formatGuests } from "../../format.ts";
 import type { Host } from "../../host/host.ts";
 import { ensureStep, type Step } from "../../host/step.ts";
-import { openState, replaceState } from "../../model/records/access.ts";
-import { RESTARTS_STATE, type Restart } from "../../model/records/before-join.ts";
 import { isRunning, shutDownGuest, startGuest } from "../../pve/guests/guests.ts";
+import { openState, replaceState } from "../../state/records/access.ts";
+import { RESTARTS_STATE, type Restart } from "../../state/records/before-join.ts";
 import { readLocalGuests } from "./guest-facts.ts";
 import {
   finishRenumbering,

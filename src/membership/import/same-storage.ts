@@ -1,6 +1,6 @@
 import { isIP, isIPv4 } from "node:net";
+import { serversOf } from "../../cluster/storages/servers.ts";
 import { inTailnetRange, isPrivate } from "../../ip.ts";
-import { serversOf } from "../../model/storages/servers.ts";
 import { isOn, listOf, type Section, setting } from "../../pve/files/section-file.ts";
 import { isSameLocation } from "../../pve/guests/storage-location.ts";
 import { hasTrait } from "../../pve/traits/storage-types.ts";

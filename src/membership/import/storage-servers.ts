@@ -1,9 +1,9 @@
 import { isIP } from "node:net";
 import { z } from "zod";
+import { serversOf, tryServer } from "../../cluster/storages/servers.ts";
 import type { Reader } from "../../host/host.ts";
 import { parseJson } from "../../host/json.ts";
 import { parseNeighbours, resolveName } from "../../host/network.ts";
-import { serversOf, tryServer } from "../../model/storages/servers.ts";
 import { parseSections, setting } from "../../pve/files/section-file.ts";
 import { isGlobalAddress, NOTHING_SEEN, type SeenServers } from "./same-storage.ts";
 

@@ -1,4 +1,10 @@
 import { isIPv4 } from "node:net";
+import { cleanTemplate, planRestoredHosts, restoreHostsFile } from "../../cluster/access/hosts-steps.ts";
+import { hasLanFallback, removeLanFallback } from "../../cluster/access/lan-fallback.ts";
+import { planLanRuleRemoval } from "../../cluster/access/lan-rule.ts";
+import { type Cluster, openCluster } from "../../cluster/cluster.ts";
+import { withNewAddress } from "../../cluster/hosts-file.ts";
+import { lanAround, readOwnLan } from "../../cluster/own-lan.ts";
 import { throwAll, UserError } from "../../errors.ts";
 import type { Host } from "../../host/host.ts";
 import { lansOf, readAddresses, readLans } from "../../host/network.ts";
@@ -6,15 +12,9 @@ import { concurrently } from "../../host/run.ts";
 import { ensureStep, type Step } from "../../host/step.ts";
 import { agreed, type Consent } from "../../host/ui.ts";
 import { inTailnetRange } from "../../ip.ts";
-import { cleanTemplate, planRestoredHosts, restoreHostsFile } from "../../model/access/hosts-steps.ts";
-import { hasLanFallback, removeLanFallback } from "../../model/access/lan-fallback.ts";
-import { planLanRuleRemoval } from "../../model/access/lan-rule.ts";
-import { type Cluster, openCluster } from "../../model/cluster.ts";
-import { withNewAddress } from "../../model/hosts-file.ts";
-import { lanAround, readOwnLan } from "../../model/own-lan.ts";
-import { type LanRecord, readLanRecord, readLanState, writeLanRecord } from "../../model/records/lan-move.ts";
 import { publishAddress } from "../../pve/publish-address.ts";
 import type { ClusterStatus } from "../../pve/types.ts";
+import { type LanRecord, readLanRecord, readLanState, writeLanRecord } from "../../state/records/lan-move.ts";
 import { hasDropIn, removeDropIn } from "../steps/corosync-drop-in.ts";
 import { linkEdits } from "../steps/link-edits.ts";
 import {

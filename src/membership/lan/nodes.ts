@@ -1,19 +1,19 @@
 import { isIP } from "node:net";
+import type { Cluster } from "../../cluster/cluster.ts";
 import { throwAll, UserError } from "../../errors.ts";
 import type { Gate } from "../../host/gate.ts";
 import type { Host } from "../../host/host.ts";
 import { applySteps, type Step } from "../../host/step.ts";
 import { type Progress, SILENT_PHASE, type Ui } from "../../host/ui.ts";
-import type { Cluster } from "../../model/cluster.ts";
+import { readNodeList } from "../../pve/corosync/files.ts";
+import { loginError } from "../../pve/ssh.ts";
+import type { ClusterStatus } from "../../pve/types.ts";
 import {
   addressOfLink,
   type LanRecord,
   readLanRecord,
   writeLanRecord,
-} from "../../model/records/lan-move.ts";
-import { readNodeList } from "../../pve/corosync/files.ts";
-import { loginError } from "../../pve/ssh.ts";
-import type { ClusterStatus } from "../../pve/types.ts";
+} from "../../state/records/lan-move.ts";
 import { type Link, linksIn } from "../steps/link-edits.ts";
 import { LINK_MS, restoreLinks } from "../steps/move-links.ts";
 import type { LocalFacts, UpOptions } from "../up/types.ts";

@@ -1,7 +1,7 @@
+import { loginObstacles } from "../../cluster/access/root-login.ts";
+import type { Cluster } from "../../cluster/cluster.ts";
 import { obstacleOf, problemsOf, UserError } from "../../errors.ts";
 import { programFor } from "../../host/program.ts";
-import { loginObstacles } from "../../model/access/root-login.ts";
-import type { Cluster } from "../../model/cluster.ts";
 import { parseSections, sectionAt } from "../../pve/corosync/conf.ts";
 import type { ClusterStatus } from "../../pve/types.ts";
 import { assertFit } from "../../tailnet/cli/fit.ts";

@@ -6,12 +6,12 @@
  * the edits of the links, this one keeps config_version, so a node that loses it in a power failure can still join.
  */
 
+import type { Cluster } from "../../cluster/cluster.ts";
 import { UserError } from "../../errors.ts";
 import { seconds } from "../../format.ts";
 import type { Host } from "../../host/host.ts";
 import { pollUntil } from "../../host/run.ts";
 import { FOUNDERS_SETTINGS, settingsEdit, totemSettings, totemTimers } from "../../links/index.ts";
-import type { Cluster } from "../../model/cluster.ts";
 import { type ConfEdit, editCorosyncConf, editTotem, presentValues } from "../../pve/corosync/conf.ts";
 import { readCorosyncState, reloadAll } from "../../pve/corosync/runtime.ts";
 import { syncNode } from "../../pve/publish-address.ts";

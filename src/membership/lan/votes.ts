@@ -1,7 +1,7 @@
+import type { Cluster } from "../../cluster/cluster.ts";
 import { UserError } from "../../errors.ts";
 import type { Step } from "../../host/step.ts";
 import { inTailnetRange } from "../../ip.ts";
-import type { Cluster } from "../../model/cluster.ts";
 import { qdeviceAddress } from "../../pve/corosync/conf.ts";
 import { tooOldToDisarm } from "../../pve/ha/disarm.ts";
 import { untilVoting } from "../qdevice/steps.ts";

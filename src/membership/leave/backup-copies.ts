@@ -1,8 +1,8 @@
 import type { Reader } from "../../host/host.ts";
 import type { Step } from "../../host/step.ts";
-import { endCopying } from "../../model/backup-end.ts";
-import { ARCHIVES_STAY } from "../../model/backup-job.ts";
-import { BACKUP_HOOK } from "../../model/records/backup-copies.ts";
+import { BACKUP_HOOK } from "../../state/records/backup-copies.ts";
+import { endCopying } from "../../storage/archives/end-copying.ts";
+import { ARCHIVES_STAY } from "../../storage/archives/jobs.ts";
 import { copiesLostWith } from "../remove/backup-copies.ts";
 
 /** own-part.ts drops the backup jobs. */

@@ -1,15 +1,15 @@
+import type { Cluster } from "../../cluster/cluster.ts";
+import { readMembership } from "../../cluster/membership.ts";
+import { currentVoters, votesOfVoters } from "../../cluster/votes.ts";
 import { reasonOf, UserError } from "../../errors.ts";
 import type { Host } from "../../host/host.ts";
 import { presentedHostKey } from "../../host/ssh.ts";
-import type { Cluster } from "../../model/cluster.ts";
-import { readMembership } from "../../model/membership.ts";
-import { LEAVE_STATE, type Leaving } from "../../model/records/leave.ts";
-import { currentVoters, votesOfVoters } from "../../model/votes.ts";
 import { readConfigFiles } from "../../pve/guests/guest.ts";
 import { readLocalNode } from "../../pve/node.ts";
 import { majorityOf, primaryOf } from "../../pve/quorum.ts";
 import { recordedHostKey } from "../../pve/ssh.ts";
 import { type ClusterNode, type ClusterStatus, sameName } from "../../pve/types.ts";
+import { LEAVE_STATE, type Leaving } from "../../state/records/leave.ts";
 import { type RemainingNode, readRootKeys } from "../remove/forget-node.ts";
 import { isStandalone } from "./standalone.ts";
 

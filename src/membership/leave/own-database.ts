@@ -4,8 +4,8 @@ import type { Argv, Writer } from "../../host/host.ts";
 import { parseJson } from "../../host/json.ts";
 import { COPY_DATABASE, DATABASE } from "../../host/pve-database.ts";
 import { type Failure, runOrThrow } from "../../host/run.ts";
-import type { Leaving } from "../../model/records/leave.ts";
 import { FILE, WITH_PATHS } from "../../pve/database.ts";
+import type { Leaving } from "../../state/records/leave.ts";
 import { readRootKey } from "../steps/authorize.ts";
 import { isClusterRecord, ownPart, READ_FILES } from "./own-part.ts";
 

@@ -1,6 +1,4 @@
 import { trim, unix } from "../../host/unix-text.ts";
-import { isOwnJob } from "../../model/backup-job.ts";
-import { pathsDeletedBy, planMigrationRevert } from "../../model/registry/clean-up.ts";
 import { storageOfSecret } from "../../pve/files/pve-files.ts";
 import {
   editSections,
@@ -20,6 +18,8 @@ import {
 import { withSettings } from "../../pve/guests/edit-config.ts";
 import { isConfiguredFor } from "../../pve/guests/storage.ts";
 import { storagesNamedIn } from "../../pve/guests/storage-names.ts";
+import { pathsDeletedBy, planMigrationRevert } from "../../state/registry/clean-up.ts";
+import { isOwnJob } from "../../storage/archives/jobs.ts";
 import { oldJobs } from "../import/jobs.ts";
 import { keyIn } from "../root-keys.ts";
 import { keysOf } from "../shared-steps.ts";

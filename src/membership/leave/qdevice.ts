@@ -1,9 +1,9 @@
+import { type Cluster, openCluster } from "../../cluster/cluster.ts";
+import { isWhole } from "../../cluster/planned-absence.ts";
+import { type Voter, votersWith } from "../../cluster/votes.ts";
 import type { Step } from "../../host/step.ts";
-import { type Cluster, openCluster } from "../../model/cluster.ts";
-import { isWhole } from "../../model/planned-absence.ts";
-import type { Leaving } from "../../model/records/leave.ts";
-import { type Voter, votersWith } from "../../model/votes.ts";
 import type { ClusterNode } from "../../pve/types.ts";
+import type { Leaving } from "../../state/records/leave.ts";
 import {
   planQdevice,
   SET_ASIDE_REASON,

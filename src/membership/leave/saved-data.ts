@@ -1,12 +1,10 @@
 /** Leaving drops this host's records of saved data, so it refuses while there are any, and names what stays in the pools. */
 
+import type { Cluster } from "../../cluster/cluster.ts";
 import { reasonOf, UserError } from "../../errors.ts";
 import { readFootprint } from "../../health/index.ts";
 import type { Reader } from "../../host/host.ts";
-import type { Cluster } from "../../model/cluster.ts";
-import { adviceForRecord } from "../../model/disks/advice.ts";
-import type { FootprintItem } from "../../model/disks/footprint.ts";
-import { failoversWith } from "../../model/records/failover-file.ts";
+import { failoversWith } from "../../state/records/failover-file.ts";
 import {
   type FailoverRecord,
   formatSavedData,
@@ -14,8 +12,10 @@ import {
   isOpen,
   isRestorePoint,
   nameOf,
-} from "../../model/records/failovers.ts";
-import { MEASURE_WITHIN_MS } from "../../model/versions/cost.ts";
+} from "../../state/records/failovers.ts";
+import { adviceForRecord } from "../../storage/advice.ts";
+import type { FootprintItem } from "../../storage/footprint.ts";
+import { MEASURE_WITHIN_MS } from "../../versions/cost.ts";
 
 export function hasRecord(record: FailoverRecord): UserError {
   const { guest, fromNode } = record;

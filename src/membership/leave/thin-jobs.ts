@@ -1,12 +1,12 @@
+import type { Cluster } from "../../cluster/cluster.ts";
 import { UserError } from "../../errors.ts";
 import type { Reader } from "../../host/host.ts";
 import type { Step } from "../../host/step.ts";
-import type { Cluster } from "../../model/cluster.ts";
-import { driver } from "../../model/disks/disks.ts";
 import { THIN_JOBS_FILE } from "../../pve/files/job-files.ts";
 import { parseSections } from "../../pve/files/section-file.ts";
 import { jobsOf } from "../../pve/replication/jobs.ts";
 import { editJobs } from "../../pve/replication/replication.ts";
+import { driver } from "../../storage/disks.ts";
 import { replicationJob } from "../remove/references.ts";
 import type { Parting } from "../shared-steps.ts";
 

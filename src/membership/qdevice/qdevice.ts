@@ -1,15 +1,7 @@
 import { isIPv4 } from "node:net";
-import { combined, obstacleOf, UserError } from "../../errors.ts";
-import { counted } from "../../format.ts";
-import { backupPath, type Host } from "../../host/host.ts";
-import { packageSteps } from "../../host/packages.ts";
-import { RECEIVE_STREAM } from "../../host/programs.ts";
-import { applySteps, type Step } from "../../host/step.ts";
-import { agreed, type Consent, type Ui } from "../../host/ui.ts";
-import type { Cluster } from "../../model/cluster.ts";
-import { assertSameNodes } from "../../model/membership.ts";
-import { QDEVICE_RECORD } from "../../model/records/qdevice.ts";
-import { withShownLock } from "../../model/shown-lock.ts";
+import type { Cluster } from "../../cluster/cluster.ts";
+import { assertSameNodes } from "../../cluster/membership.ts";
+import { withShownLock } from "../../cluster/shown-lock.ts";
 import {
   fencingWarnings,
   formatMayFail,
@@ -19,7 +11,14 @@ import {
   type Votes,
   votesNow,
   votesOfVoters,
-} from "../../model/votes.ts";
+} from "../../cluster/votes.ts";
+import { combined, obstacleOf, UserError } from "../../errors.ts";
+import { counted } from "../../format.ts";
+import { backupPath, type Host } from "../../host/host.ts";
+import { packageSteps } from "../../host/packages.ts";
+import { RECEIVE_STREAM } from "../../host/programs.ts";
+import { applySteps, type Step } from "../../host/step.ts";
+import { agreed, type Consent, type Ui } from "../../host/ui.ts";
 import { isThere } from "../../pve/backups.ts";
 import { qdeviceAddress, withQdevice, withVotes } from "../../pve/corosync/conf.ts";
 import { QDEVICE_DIR, QNETD_PORT } from "../../pve/corosync/qdevice.ts";
@@ -30,6 +29,7 @@ import { noCluster } from "../../pve/membership.ts";
 import { readLocalNode } from "../../pve/node.ts";
 import { primaryOf } from "../../pve/quorum.ts";
 import { type ClusterStatus, sameName } from "../../pve/types.ts";
+import { QDEVICE_RECORD } from "../../state/records/qdevice.ts";
 import { DEFAULT_TAG, readTailnet } from "../../tailnet/cli/tailnet.ts";
 import { backupStep } from "../shared-steps.ts";
 import { setVotes, withoutPrimary } from "./second-vote.ts";

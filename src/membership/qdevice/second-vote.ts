@@ -4,12 +4,12 @@
  * is given only after every node has loaded and stored a file without one (docs/dev/facts/corosync.md#second-vote).
  */
 
+import type { Cluster } from "../../cluster/cluster.ts";
+import type { Voter } from "../../cluster/votes.ts";
 import { UserError } from "../../errors.ts";
 import type { Host } from "../../host/host.ts";
 import { concurrently, runOrThrow, SYNC_MS, waitFor } from "../../host/run.ts";
 import type { Step } from "../../host/step.ts";
-import type { Cluster } from "../../model/cluster.ts";
-import type { Voter } from "../../model/votes.ts";
 import { SYNC } from "../../pve/backups.ts";
 import { parseCorosyncConf, withVotes } from "../../pve/corosync/conf.ts";
 import { LOCAL_CONF } from "../../pve/corosync/files.ts";

@@ -8,6 +8,8 @@
  */
 
 import { isIPv4 } from "node:net";
+import type { Cluster } from "../../cluster/cluster.ts";
+import type { Voter } from "../../cluster/votes.ts";
 import { combined, obstacleOf, UserError } from "../../errors.ts";
 import { counted } from "../../format.ts";
 import type { Host } from "../../host/host.ts";
@@ -15,12 +17,10 @@ import { packageSteps } from "../../host/packages.ts";
 import { concurrently } from "../../host/run.ts";
 import { ensureStep, type Step } from "../../host/step.ts";
 import { unix } from "../../host/unix-text.ts";
-import type { Cluster } from "../../model/cluster.ts";
-import { needsQdevice, QDEVICE_STATE, type QdeviceRecord } from "../../model/records/qdevice.ts";
-import type { Voter } from "../../model/votes.ts";
 import { qdeviceAddress, withoutNode, withQdevice } from "../../pve/corosync/conf.ts";
 import { copyQdeviceStore, hasQdeviceStore, qdeviceSection } from "../../pve/corosync/qdevice.ts";
 import { HA_NOTE } from "../../pve/ha/disarm.ts";
+import { needsQdevice, QDEVICE_STATE, type QdeviceRecord } from "../../state/records/qdevice.ts";
 import { doWithoutQdevice } from "./lost-vote.ts";
 import {
   assertPortOpen,

@@ -1,13 +1,13 @@
 /** Finds the site of a QDevice host before it is added, because its vote helps only if it outlasts the nodes' sites. */
 
+import type { Cluster } from "../../cluster/cluster.ts";
+import { type AreTogether, measure, proposeSites, QDEVICE } from "../../cluster/detect-sites.ts";
+import { formatLayout, majorityWarnings } from "../../cluster/sites/layout.ts";
+import { type Sites, sitesOf } from "../../cluster/sites/sites.ts";
 import type { Step } from "../../host/step.ts";
-import type { Cluster } from "../../model/cluster.ts";
-import { type AreTogether, measure, proposeSites, QDEVICE } from "../../model/detect-sites.ts";
-import { QDEVICE_SITE } from "../../model/settings/keys.ts";
-import { proposeSettings, readSettings, writeSettings } from "../../model/settings/settings.ts";
-import { formatLayout, majorityWarnings } from "../../model/sites/layout.ts";
-import { type Sites, sitesOf } from "../../model/sites/sites.ts";
 import { withQdevice } from "../../pve/corosync/conf.ts";
+import { QDEVICE_SITE } from "../../state/settings/keys.ts";
+import { proposeSettings, readSettings, writeSettings } from "../../state/settings/settings.ts";
 import type { QdeviceHost } from "./steps.ts";
 
 /** `guest` is the VMID if the host is a guest of this cluster. The steps belong after the change of corosync.conf. */

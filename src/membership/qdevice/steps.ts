@@ -1,12 +1,10 @@
+import type { Cluster } from "../../cluster/cluster.ts";
 import { UserError } from "../../errors.ts";
 import { counted, lastLines } from "../../format.ts";
 import type { Argv, Host, Reader, Writer } from "../../host/host.ts";
 import { SEND_STREAM } from "../../host/programs.ts";
 import { concurrently, type Failure, pollUntil, runOrThrow, waitFor } from "../../host/run.ts";
 import type { Step } from "../../host/step.ts";
-import type { Cluster } from "../../model/cluster.ts";
-import { writeState } from "../../model/records/access.ts";
-import { QDEVICE_RECORD, QDEVICE_STATE } from "../../model/records/qdevice.ts";
 import { qdeviceAddress, withQdevice } from "../../pve/corosync/conf.ts";
 import {
   installQdeviceCertificates,
@@ -17,6 +15,8 @@ import {
 import { readLoadedQdevice, readQuorum } from "../../pve/corosync/runtime.ts";
 import { syncDisk, syncNode } from "../../pve/publish-address.ts";
 import type { ClusterStatus } from "../../pve/types.ts";
+import { writeState } from "../../state/records/access.ts";
+import { QDEVICE_RECORD, QDEVICE_STATE } from "../../state/records/qdevice.ts";
 
 /** A root connection to the QDevice host, and the address at which the nodes reach it. */
 export interface QdeviceHost {

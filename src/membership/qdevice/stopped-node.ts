@@ -1,5 +1,5 @@
+import { openCluster } from "../../cluster/cluster.ts";
 import type { Host } from "../../host/host.ts";
-import { openCluster } from "../../model/cluster.ts";
 import { linkAddress, parseCorosyncConf } from "../../pve/corosync/conf.ts";
 import { removeNode } from "../../pve/pvecm.ts";
 import { sameName } from "../../pve/types.ts";

@@ -1,5 +1,6 @@
 /** Brings a plain Debian machine into the tailnet, so that it can become the QDevice host. */
 
+import { inProvidersNat } from "../../cluster/underlay.ts";
 import { UserError } from "../../errors.ts";
 import type { Host, Reader } from "../../host/host.ts";
 import { readNetwork } from "../../host/network.ts";
@@ -7,7 +8,6 @@ import { packageSteps } from "../../host/packages.ts";
 import { quote } from "../../host/ssh.ts";
 import type { Step } from "../../host/step.ts";
 import { unix } from "../../host/unix-text.ts";
-import { inProvidersNat } from "../../model/underlay.ts";
 import { expiryAdvice } from "../../tailnet/cli/fit.ts";
 import { DISTRIBUTIONS } from "../../tailnet/cli/login.ts";
 import { readTailnet } from "../../tailnet/cli/tailnet.ts";

@@ -1,4 +1,4 @@
-import { guestOf, guestPaths, isWrittenByServices } from "../../model/merge/paths.ts";
+import { guestOf, guestPaths, isWrittenByServices } from "../../config-merge/paths.ts";
 import { FILE, type PveDatabase, type PveEntry } from "../../pve/database.ts";
 
 /** What one side of a split brain has in /etc/pve. */

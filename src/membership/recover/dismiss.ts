@@ -1,12 +1,12 @@
+import type { Cluster } from "../../cluster/cluster.ts";
+import { closeConflict, readConflicts } from "../../config-merge/conflicts.ts";
+import { guestOf } from "../../config-merge/paths.ts";
 import { UserError } from "../../errors.ts";
 import { backupPath } from "../../host/host.ts";
 import { applySteps, type Step } from "../../host/step.ts";
 import { agreed, type Consent, type Ui } from "../../host/ui.ts";
-import type { Cluster } from "../../model/cluster.ts";
-import { closeConflict, readConflicts } from "../../model/merge/conflicts.ts";
-import { guestOf } from "../../model/merge/paths.ts";
-import type { Conflict } from "../../model/records/conflicts.ts";
 import { kindOfJob } from "../../pve/replication/jobs.ts";
+import type { Conflict } from "../../state/records/conflicts.ts";
 
 /** `tailmox recover --dismiss`. It changes no configuration, and deletes nothing. */
 export async function dismissConflicts({ here }: Cluster, ids: readonly string[], options: Consent, ui: Ui) {

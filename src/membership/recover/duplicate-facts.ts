@@ -1,12 +1,10 @@
 import { z } from "zod";
+import type { Cluster } from "../../cluster/cluster.ts";
+import { readConflicts, savedFiles } from "../../config-merge/conflicts.ts";
+import { withoutTaskLock } from "../../config-merge/guest-config.ts";
+import { guestOf } from "../../config-merge/paths.ts";
 import { UserError } from "../../errors.ts";
 import { parseJson } from "../../host/json.ts";
-import type { Cluster } from "../../model/cluster.ts";
-import { readConflicts, savedFiles } from "../../model/merge/conflicts.ts";
-import { withoutTaskLock } from "../../model/merge/guest-config.ts";
-import { guestOf } from "../../model/merge/paths.ts";
-import type { Conflict } from "../../model/records/conflicts.ts";
-import { isSetAside } from "../../model/splits/set-aside.ts";
 import { jobFilesIn } from "../../pve/files/job-files.ts";
 import { type PveFiles, readGuestNumbers, readPveFile } from "../../pve/files/pve-files.ts";
 import { parseSections, type Section, setting } from "../../pve/files/section-file.ts";
@@ -16,6 +14,8 @@ import { isShared, listVolumes, storageOf } from "../../pve/guests/storage.ts";
 import { lowestVmid, NO_VMID_LEFT, readVmidRules } from "../../pve/guests/vmids.ts";
 import { listRunning } from "../../pve/membership.ts";
 import type { PveNode } from "../../pve/nodes.ts";
+import { isSetAside } from "../../quorum/splits/set-aside.ts";
+import type { Conflict } from "../../state/records/conflicts.ts";
 import { readStorages } from "../import/guest-facts.ts";
 
 /** A guest that is not in /etc/pve, because another guest has its VMID. */

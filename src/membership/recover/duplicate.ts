@@ -3,22 +3,19 @@
  * new VMID is recorded in the conflict first, and the conflict ends last, so a second run resumes the first.
  */
 
+import { resumeJobs } from "../../activity/pauses.ts";
+import type { Cluster } from "../../cluster/cluster.ts";
+import { readGatewayMacs } from "../../cluster/guests/read-needs.ts";
+import { closeConflict } from "../../config-merge/conflicts.ts";
+import { planMerge } from "../../config-merge/plan.ts";
+import { putBack } from "../../config-merge/put-back.ts";
+import { withoutGuests } from "../../config-merge/references.ts";
 import { UserError } from "../../errors.ts";
 import { type Argv, backupPath } from "../../host/host.ts";
 import { runOrThrow } from "../../host/run.ts";
 import { applySteps, type Step } from "../../host/step.ts";
 import { agreed, type Consent, type Ui } from "../../host/ui.ts";
 import { unix } from "../../host/unix-text.ts";
-import { resumeJobs } from "../../model/activity/pauses.ts";
-import type { Cluster } from "../../model/cluster.ts";
-import { copyAliases } from "../../model/disks/aliases.ts";
-import { driver } from "../../model/disks/disks.ts";
-import { readGatewayMacs } from "../../model/guests/read-needs.ts";
-import { closeConflict } from "../../model/merge/conflicts.ts";
-import { planMerge } from "../../model/merge/plan.ts";
-import { putBack } from "../../model/merge/put-back.ts";
-import { withoutGuests } from "../../model/merge/references.ts";
-import { CONFLICTS_STATE } from "../../model/records/conflicts.ts";
 import { editSections } from "../../pve/files/section-file.ts";
 import { guestTitle, networkCardsOf, parseGuestConfig, startupOf } from "../../pve/guests/config.ts";
 import {
@@ -30,6 +27,9 @@ import {
 import { datasetIn } from "../../pve/guests/storage.ts";
 import { recordVmid } from "../../pve/guests/vmids.ts";
 import { syncDisk } from "../../pve/publish-address.ts";
+import { CONFLICTS_STATE } from "../../state/records/conflicts.ts";
+import { copyAliases } from "../../storage/aliases.ts";
+import { driver } from "../../storage/disks.ts";
 import MOVE_DISKS from "../import/move-disks.pl" with { type: "text" };
 import { cannotRenumber, type Duplicate, placeholderFor, readDuplicate } from "./duplicate-facts.ts";
 import SHUT_DOWN from "./shut-down-unlisted.pl" with { type: "text" };

@@ -1,10 +1,10 @@
 import { dirname } from "node:path/posix";
 import { isRecent } from "../../ages.ts";
+import type { Inspection } from "../../cluster/inspection/inspect.ts";
+import { type Partition, type PartitionNode, readPartitions } from "../../cluster/inspection/partitions.ts";
+import { guestOf } from "../../config-merge/paths.ts";
 import { clock } from "../../host/clock.ts";
 import { BACKUPS } from "../../host/host.ts";
-import type { Inspection } from "../../model/inspection/inspect.ts";
-import { type Partition, type PartitionNode, readPartitions } from "../../model/inspection/partitions.ts";
-import { guestOf } from "../../model/merge/paths.ts";
 import { readNodeList } from "../../pve/corosync/files.ts";
 import { readDatabase } from "../../pve/database.ts";
 import { sameName } from "../../pve/types.ts";

@@ -1,20 +1,20 @@
 /**
  * Merges the changes of the discarded sides into the kept one. It is the merge that follows an unattended reconnection
- * (src/model/merge), except that a guest that both sides claim stays where the kept side has it. For a file of which the
+ * (src/config-merge), except that a guest that both sides claim stays where the kept side has it. For a file of which the
  * discarded nodes have no copies, the versions in the databases only tell which side has changed it.
  */
 
-import { openCluster } from "../../model/cluster.ts";
-import { changedPaths } from "../../model/merge/file-rules.ts";
-import { type DiscardedChanges, grantsAccess } from "../../model/merge/paths.ts";
-import { planMerge, previewMerges } from "../../model/merge/plan.ts";
-import { putBack } from "../../model/merge/put-back.ts";
-import { openState } from "../../model/records/access.ts";
-import { PUT_BACK_STATE } from "../../model/records/put-back.ts";
-import { formatNames } from "../../model/splits/force-quorum.ts";
-import { inOrder, type Period, readLostPeriods } from "../../model/splits/periods.ts";
-import { closePeriod } from "../../model/splits/receipts.ts";
+import { openCluster } from "../../cluster/cluster.ts";
+import { changedPaths } from "../../config-merge/file-rules.ts";
+import { type DiscardedChanges, grantsAccess } from "../../config-merge/paths.ts";
+import { planMerge, previewMerges } from "../../config-merge/plan.ts";
+import { putBack } from "../../config-merge/put-back.ts";
 import { readPveFile } from "../../pve/files/pve-files.ts";
+import { formatNames } from "../../quorum/splits/force-quorum.ts";
+import { inOrder, type Period, readLostPeriods } from "../../quorum/splits/periods.ts";
+import { closePeriod } from "../../quorum/splits/receipts.ts";
+import { openState } from "../../state/records/access.ts";
+import { PUT_BACK_STATE } from "../../state/records/put-back.ts";
 import { sortChanges } from "./compare-sides.ts";
 import { readSideFiles, type Side } from "./facts.ts";
 

@@ -2,13 +2,19 @@
  * `tailmox recover` handles two situations, which it tells apart by the partitions that it can log in to:
  *
  * - One partition without quorum. Once the user has confirmed that the other nodes are off, it gets quorum
- *   (src/model/splits/force-quorum.ts).
+ *   (src/quorum/splits/force-quorum.ts).
  * - Several partitions that have changed /etc/pve separately, which is a split brain. The user chooses the side to keep,
  *   and split-brain.ts makes the others adopt its files.
  *
  * Source: docs/dev/facts/proxmox.md#after-a-split.
  */
 
+import type { Cluster } from "../../cluster/cluster.ts";
+import type { Inspection } from "../../cluster/inspection/inspect.ts";
+import type { Partition } from "../../cluster/inspection/partitions.ts";
+import { assertNotShutOut } from "../../cluster/inspection/votes.ts";
+import { resolveNode } from "../../cluster/names.ts";
+import { fencingDanger } from "../../cluster/votes.ts";
 import { UserError } from "../../errors.ts";
 import { alignColumns, utcTime } from "../../format.ts";
 import { backupPath, type Host } from "../../host/host.ts";
@@ -16,14 +22,10 @@ import type { Plan } from "../../host/step.ts";
 import { applySteps } from "../../host/step.ts";
 import type { Consent } from "../../host/ui.ts";
 import { agreed, type Ui } from "../../host/ui.ts";
-import type { Cluster } from "../../model/cluster.ts";
-import type { Inspection } from "../../model/inspection/inspect.ts";
-import type { Partition } from "../../model/inspection/partitions.ts";
-import { assertNotShutOut } from "../../model/inspection/votes.ts";
-import { resolveNode } from "../../model/names.ts";
-import { protectionPart } from "../../model/parts/protection.ts";
-import { partSteps } from "../../model/parts/steps.ts";
-import { type Absence, awaitListing, formatAbsence, probeMissingNodes } from "../../model/splits/absence.ts";
+import { protectionPart } from "../../parts/holds.ts";
+import { partSteps } from "../../parts/steps.ts";
+import { findNode, noCluster } from "../../pve/membership.ts";
+import { type Absence, awaitListing, formatAbsence, probeMissingNodes } from "../../quorum/splits/absence.ts";
 import {
   assertOff,
   forceQuorum,
@@ -33,9 +35,7 @@ import {
   primaryRisks,
   primaryWarnings,
   silentQdeviceWarnings,
-} from "../../model/splits/force-quorum.ts";
-import { fencingDanger } from "../../model/votes.ts";
-import { findNode, noCluster } from "../../pve/membership.ts";
+} from "../../quorum/splits/force-quorum.ts";
 import { backupStep } from "../shared-steps.ts";
 import { changesOf, type SideChange, wins } from "./compare-sides.ts";
 import { countOwnGuests, firstName, hasRemoved, readSides, runningTwice, type Side } from "./facts.ts";

@@ -1,19 +1,19 @@
 /** Guests stay where the kept side has them, so keeping a side reverses the failovers that it has not seen. */
 
+import { openCluster } from "../../cluster/cluster.ts";
+import { guestOf, guestPaths } from "../../config-merge/paths.ts";
 import { UserError } from "../../errors.ts";
 import { formatGuests } from "../../format.ts";
 import { usableState } from "../../host/state-file.ts";
-import { openCluster } from "../../model/cluster.ts";
-import { guestOf, guestPaths } from "../../model/merge/paths.ts";
-import { DECISIONS_STATE } from "../../model/records/decisions.ts";
-import { readOpenFailovers } from "../../model/records/failover-file.ts";
-import { nameOf } from "../../model/records/failovers.ts";
-import { readDecision, recordDecisions } from "../../model/splits/decisions.ts";
-import { formatNames } from "../../model/splits/force-quorum.ts";
-import { recordStaleInstance } from "../../model/splits/stale-instance.ts";
 import { isMeantToRun, readSetup } from "../../pve/guests/guest.ts";
 import { listRunning } from "../../pve/membership.ts";
 import { readClusterConfig } from "../../pve/nodes.ts";
+import { readDecision, recordDecisions } from "../../quorum/splits/decisions.ts";
+import { formatNames } from "../../quorum/splits/force-quorum.ts";
+import { recordStaleInstance } from "../../quorum/splits/stale-instance.ts";
+import { DECISIONS_STATE } from "../../state/records/decisions.ts";
+import { readOpenFailovers } from "../../state/records/failover-file.ts";
+import { nameOf } from "../../state/records/failovers.ts";
 import { changesOf } from "./compare-sides.ts";
 import type { Side } from "./facts.ts";
 

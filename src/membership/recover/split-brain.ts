@@ -13,6 +13,7 @@
  * step 1. Source: docs/dev/facts/proxmox.md#after-a-split.
  */
 
+import type { PartitionNode } from "../../cluster/inspection/partitions.ts";
 import { UserError } from "../../errors.ts";
 import { counted } from "../../format.ts";
 import type { Argv, Host, Writer } from "../../host/host.ts";
@@ -21,13 +22,12 @@ import { runOrThrow, waitFor } from "../../host/run.ts";
 import type { Plan, Step } from "../../host/step.ts";
 import { runTransient } from "../../host/transient.ts";
 import { stopUnit } from "../../host/unit.ts";
-import type { PartitionNode } from "../../model/inspection/partitions.ts";
-import { forceQuorum, formatNames } from "../../model/splits/force-quorum.ts";
-import { keepCopy } from "../../model/splits/periods.ts";
-import { noteRecovery } from "../../model/splits/receipts.ts";
 import { makeBackups } from "../../pve/backups.ts";
 import { LOCAL_CONF } from "../../pve/corosync/files.ts";
 import { readQuorum, resumeQdevice } from "../../pve/corosync/runtime.ts";
+import { forceQuorum, formatNames } from "../../quorum/splits/force-quorum.ts";
+import { keepCopy } from "../../quorum/splits/periods.ts";
+import { noteRecovery } from "../../quorum/splits/receipts.ts";
 import { HA_UNITS, stopHa } from "../leave/standalone.ts";
 import { tryReadMembers } from "../own-cluster.ts";
 import { endUnits } from "../rollback/restore.ts";

@@ -1,10 +1,10 @@
+import { readMembership } from "../../cluster/membership.ts";
 import { UserError } from "../../errors.ts";
 import type { Host } from "../../host/host.ts";
 import { copyProgram, hasProgram, newerThere, otherCopies, programFor } from "../../host/program.ts";
 import { PROGRAM } from "../../host/programs.ts";
 import { agreed, type Phase, type ShownPlan } from "../../host/ui.ts";
 import { formatMembership } from "../../links/index.ts";
-import { readMembership } from "../../model/membership.ts";
 import { readLocalNode } from "../../pve/node.ts";
 import { isSameCluster } from "../../pve/types.ts";
 import { readConnection, readTailnet } from "../../tailnet/cli/tailnet.ts";

@@ -1,9 +1,9 @@
+import { readMembership } from "../../cluster/membership.ts";
 import { reasonOf, UserError } from "../../errors.ts";
 import type { Host } from "../../host/host.ts";
 import { assertNotStopped } from "../../host/interrupt.ts";
 import { pollUntil } from "../../host/run.ts";
 import { agreed } from "../../host/ui.ts";
-import { readMembership } from "../../model/membership.ts";
 import { readTailnet } from "../../tailnet/cli/tailnet.ts";
 import { acceptKey, readRootKey, withdrawKey } from "../steps/authorize.ts";
 import { byGuests } from "../up/rules.ts";

@@ -1,7 +1,7 @@
 import { formatGuests } from "../../format.ts";
 import type { Reader } from "../../host/host.ts";
 import { usableState } from "../../host/state-file.ts";
-import { BACKUP_COPIES_STATE, COPIES_STORAGE } from "../../model/records/backup-copies.ts";
+import { BACKUP_COPIES_STATE, COPIES_STORAGE } from "../../state/records/backup-copies.ts";
 
 /** What becomes of the copies of backups when a node goes. The remaining nodes then adjust the jobs by themselves. */
 export async function copiesLostWith(here: Reader, node: string): Promise<string[]> {

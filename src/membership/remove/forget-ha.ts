@@ -1,7 +1,7 @@
 import type { Reader } from "../../host/host.ts";
 import { pollUntil, waitFor } from "../../host/run.ts";
 import { joinResults, type Step } from "../../host/step.ts";
-import { absentDisks } from "../../model/placement/stranded.ts";
+import { absentDisks } from "../../placement/stranded.ts";
 import { configPath } from "../../pve/guests/guest.ts";
 import { vmidOf } from "../../pve/ha/memory.ts";
 import { usesHa } from "../../pve/ha/resources.ts";

@@ -1,11 +1,11 @@
 /** Replaces the keys that every node of a cluster has. Each step makes new ones whenever it runs, so it can be repeated. */
 
+import type { Cluster } from "../../cluster/cluster.ts";
 import { UserError } from "../../errors.ts";
 import { listed } from "../../format.ts";
 import { type Host, readBytes } from "../../host/host.ts";
 import { commandFailed, concurrently, runOrThrow, waitFor } from "../../host/run.ts";
 import type { Step } from "../../host/step.ts";
-import type { Cluster } from "../../model/cluster.ts";
 import { PROXMOX_MS } from "../../pve/ask.ts";
 import { AUTHKEY } from "../../pve/corosync/files.ts";
 import { reloadAll } from "../../pve/corosync/runtime.ts";

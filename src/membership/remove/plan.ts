@@ -1,8 +1,8 @@
+import type { Cluster } from "../../cluster/cluster.ts";
+import { formatVoters, formatVotes, type Voter, votesNow } from "../../cluster/votes.ts";
 import { counted, formatGuests, utcTime } from "../../format.ts";
 import type { Plan, Step } from "../../host/step.ts";
-import type { Cluster } from "../../model/cluster.ts";
-import type { StrandedGuest } from "../../model/placement/stranded.ts";
-import { formatVoters, formatVotes, type Voter, votesNow } from "../../model/votes.ts";
+import type { StrandedGuest } from "../../placement/stranded.ts";
 import { readQuorum } from "../../pve/corosync/runtime.ts";
 import { movePveFile } from "../../pve/files/write.ts";
 import { withHaDisarmed } from "../../pve/ha/disarm.ts";

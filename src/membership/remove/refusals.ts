@@ -1,8 +1,8 @@
+import { STAYS_BEHIND } from "../../cluster/planned-absence.ts";
 import { throwAll, UserError } from "../../errors.ts";
 import type { Reader } from "../../host/host.ts";
 import { pingHost } from "../../host/ping.ts";
 import { presentedHostKey } from "../../host/ssh.ts";
-import { STAYS_BEHIND } from "../../model/planned-absence.ts";
 import type { ClusterNode, ClusterStatus } from "../../pve/types.ts";
 
 /** The risks that --yes does not cover. */

@@ -1,7 +1,3 @@
-import type { Host } from "../../host/host.ts";
-import type { Step } from "../../host/step.ts";
-import { applyOn } from "../../model/parts/steps.ts";
-import { REPLICAS_STATE } from "../../model/records/replicas.ts";
 import {
   changeRecords,
   observeJobs,
@@ -9,11 +5,15 @@ import {
   readFailedOver,
   readRecords,
   unlessDamaged,
-} from "../../model/replicas/remembered.ts";
-import { readSettings } from "../../model/settings/settings.ts";
+} from "../../cluster/replicas/remembered.ts";
+import type { Host } from "../../host/host.ts";
+import type { Step } from "../../host/step.ts";
+import { applyOn } from "../../parts/steps.ts";
 import { readSetups } from "../../pve/guests/guest.ts";
 import { readClusterConfig } from "../../pve/nodes.ts";
 import { guestOfJob, jobsOf } from "../../pve/replication/jobs.ts";
+import { REPLICAS_STATE } from "../../state/records/replicas.ts";
+import { readSettings } from "../../state/settings/settings.ts";
 import type { Parting } from "../shared-steps.ts";
 import type { RemainingNode } from "./forget-node.ts";
 import { replicationJob } from "./references.ts";

@@ -1,20 +1,9 @@
-import { UserError } from "../../errors.ts";
-import { backupPath, type Reader } from "../../host/host.ts";
-import { applySteps } from "../../host/step.ts";
-import { agreed, type Consent, type Ui } from "../../host/ui.ts";
-import type { Cluster } from "../../model/cluster.ts";
-import { readBlock } from "../../model/hosts-file.ts";
-import { assertSameNodes } from "../../model/membership.ts";
-import { resolveNode } from "../../model/names.ts";
-import { type StrandedGuest, strandedGuests } from "../../model/placement/stranded.ts";
-import { formatAway } from "../../model/planned-absence.ts";
-import { failoversWith } from "../../model/records/failover-file.ts";
-import { isOpen } from "../../model/records/failovers.ts";
-import { QDEVICE_STATE } from "../../model/records/qdevice.ts";
-import { SETTINGS_STATE } from "../../model/records/settings.ts";
-import { START_WITHOUT_QUORUM } from "../../model/settings/keys.ts";
-import { parseSettings } from "../../model/settings/settings.ts";
-import { withShownLock } from "../../model/shown-lock.ts";
+import type { Cluster } from "../../cluster/cluster.ts";
+import { readBlock } from "../../cluster/hosts-file.ts";
+import { assertSameNodes } from "../../cluster/membership.ts";
+import { resolveNode } from "../../cluster/names.ts";
+import { formatAway } from "../../cluster/planned-absence.ts";
+import { withShownLock } from "../../cluster/shown-lock.ts";
 import {
   currentVoters,
   fencingWarnings,
@@ -23,12 +12,23 @@ import {
   votersWith,
   votesNow,
   votesOfVoters,
-} from "../../model/votes.ts";
+} from "../../cluster/votes.ts";
+import { UserError } from "../../errors.ts";
+import { backupPath, type Reader } from "../../host/host.ts";
+import { applySteps } from "../../host/step.ts";
+import { agreed, type Consent, type Ui } from "../../host/ui.ts";
+import { type StrandedGuest, strandedGuests } from "../../placement/stranded.ts";
 import { HA_RESOURCES, hasHaResources } from "../../pve/ha/resources.ts";
 import { noCluster } from "../../pve/membership.ts";
 import { readLocalNode } from "../../pve/node.ts";
 import { primaryOf } from "../../pve/quorum.ts";
 import { type ClusterStatus, sameName } from "../../pve/types.ts";
+import { failoversWith } from "../../state/records/failover-file.ts";
+import { isOpen } from "../../state/records/failovers.ts";
+import { QDEVICE_STATE } from "../../state/records/qdevice.ts";
+import { SETTINGS_STATE } from "../../state/records/settings.ts";
+import { START_WITHOUT_QUORUM } from "../../state/settings/keys.ts";
+import { parseSettings } from "../../state/settings/settings.ts";
 import type { ControlPlane, Device } from "../../tailnet/api/server.ts";
 import { planTableRemoval } from "../guest-network.ts";
 import { planQdevice } from "../qdevice/set-aside.ts";

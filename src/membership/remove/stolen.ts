@@ -1,6 +1,7 @@
 /** What `remove --stolen` needs besides new keys: all remaining nodes, an end to the thief's connection, and the owner. */
 
 import { basename } from "node:path/posix";
+import type { Cluster } from "../../cluster/cluster.ts";
 import { UserError } from "../../errors.ts";
 import { listed } from "../../format.ts";
 import { BACKUPS, type Reader } from "../../host/host.ts";
@@ -9,11 +10,10 @@ import { fingerprint } from "../../host/ssh.ts";
 import { applySteps, ensureStep, type Step } from "../../host/step.ts";
 import { agreed, type Consent, type Ui } from "../../host/ui.ts";
 import { unix } from "../../host/unix-text.ts";
-import type { Cluster } from "../../model/cluster.ts";
-import { SECRETS_STATE } from "../../model/records/settings.ts";
 import { withHaDisarmed } from "../../pve/ha/disarm.ts";
 import { majorityOf, sumVotes } from "../../pve/quorum.ts";
 import type { ClusterNode, ClusterStatus } from "../../pve/types.ts";
+import { SECRETS_STATE } from "../../state/records/settings.ts";
 import { type GoingRoot, keyIn, keysOfNode, sharesKey } from "../root-keys.ts";
 import type { RemainingNode } from "./forget-node.ts";
 import { haveOneKey, newCorosyncKey } from "./new-keys.ts";

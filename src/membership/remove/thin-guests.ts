@@ -1,15 +1,15 @@
 /** Proxmox cannot use a replica on LVM-thin, and no failover can once the node is gone, so the removal makes the disks. */
 
+import type { Cluster } from "../../cluster/cluster.ts";
 import { formatGuests } from "../../format.ts";
 import type { Reader } from "../../host/host.ts";
 import type { Step } from "../../host/step.ts";
-import type { Cluster } from "../../model/cluster.ts";
-import { driver } from "../../model/disks/disks.ts";
-import { replicatedVolumes } from "../../model/disks/names.ts";
-import type { StrandedGuest } from "../../model/placement/stranded.ts";
-import { matchToReplica } from "../../model/versions/outdated.ts";
+import type { StrandedGuest } from "../../placement/stranded.ts";
 import { readSetup } from "../../pve/guests/guest.ts";
 import { hasThinJob, jobsOf } from "../../pve/replication/jobs.ts";
+import { driver } from "../../storage/disks.ts";
+import { replicatedVolumes } from "../../storage/names.ts";
+import { matchToReplica } from "../../versions/outdated.ts";
 
 /** This includes the guests that HA or the owner has already moved to their replicas. */
 export async function promotionSteps(

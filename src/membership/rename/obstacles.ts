@@ -1,8 +1,8 @@
+import { readHosts } from "../../cluster/access/hosts-steps.ts";
+import { renameInHosts, resolveIn } from "../../cluster/hosts-file.ts";
 import { UserError } from "../../errors.ts";
 import { readHostsManager } from "../../host/cloud-init.ts";
 import type { Reader } from "../../host/host.ts";
-import { readHosts } from "../../model/access/hosts-steps.ts";
-import { renameInHosts, resolveIn } from "../../model/hosts-file.ts";
 import { parseSections } from "../../pve/files/section-file.ts";
 import { usesHa } from "../../pve/ha/resources.ts";
 import type { Rename } from "../../pve/node-references.ts";

@@ -1,8 +1,8 @@
+import { renameInHosts } from "../../cluster/hosts-file.ts";
 import { UserError } from "../../errors.ts";
 import type { Host } from "../../host/host.ts";
 import { READ_PVE } from "../../host/programs.ts";
 import { unix } from "../../host/unix-text.ts";
-import { renameInHosts } from "../../model/hosts-file.ts";
 import { PVE_REFERENCES, type Rename } from "../../pve/node-references.ts";
 
 /**

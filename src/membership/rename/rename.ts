@@ -5,6 +5,8 @@
  */
 
 import { basename } from "node:path/posix";
+import { planRestoredHosts, readHosts } from "../../cluster/access/hosts-steps.ts";
+import { renameInHosts, resolveIn } from "../../cluster/hosts-file.ts";
 import { UserError } from "../../errors.ts";
 import { type Argv, backupPath, type Host, type Reader, type Writer } from "../../host/host.ts";
 import { resolveName } from "../../host/network.ts";
@@ -13,10 +15,6 @@ import { PROGRAM } from "../../host/programs.ts";
 import { type Failure, runOrThrow } from "../../host/run.ts";
 import type { Step } from "../../host/step.ts";
 import { installUnit, isActive, removeUnit, unitFile, unitPath } from "../../host/unit.ts";
-import { planRestoredHosts, readHosts } from "../../model/access/hosts-steps.ts";
-import { renameInHosts, resolveIn } from "../../model/hosts-file.ts";
-import { openState, writeState } from "../../model/records/access.ts";
-import { RENAME_STATE } from "../../model/records/before-join.ts";
 import { readPveFile } from "../../pve/files/pve-files.ts";
 import { makePveDirectories, movePveFile, removePveDirectory, updatePveFile } from "../../pve/files/write.ts";
 import { configFolders, configPath, readConfigFiles } from "../../pve/guests/guest.ts";
@@ -25,6 +23,8 @@ import { readCorosyncFiles, readNodeName } from "../../pve/node.ts";
 import { LOCAL_REFERENCES, PVE_REFERENCES, type Rename, renamedHostname } from "../../pve/node-references.ts";
 import { syncDisk, untilProxmoxAnswers } from "../../pve/publish-address.ts";
 import { renewCertificate } from "../../pve/pvecm.ts";
+import { openState, writeState } from "../../state/records/access.ts";
+import { RENAME_STATE } from "../../state/records/before-join.ts";
 import { renameDevice } from "../steps/rename-device.ts";
 
 /** The device comes first, because nothing would remember it once the host's rename is complete. */

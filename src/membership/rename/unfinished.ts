@@ -4,11 +4,11 @@ import { throwAll, UserError } from "../../errors.ts";
 import { formatGuests } from "../../format.ts";
 import type { Host, Reader } from "../../host/host.ts";
 import type { Plan } from "../../host/step.ts";
-import { openState } from "../../model/records/access.ts";
-import { RENAME_STATE } from "../../model/records/before-join.ts";
 import { readConfigFiles } from "../../pve/guests/guest.ts";
 import { readMembers } from "../../pve/membership.ts";
 import { isNodeName, readNodeName } from "../../pve/node.ts";
+import { openState } from "../../state/records/access.ts";
+import { RENAME_STATE } from "../../state/records/before-join.ts";
 import { renameObstacles } from "./obstacles.ts";
 import { mayBeClustered, planRename, readBootName, renameHost } from "./rename.ts";
 

@@ -6,7 +6,8 @@ import { PROGRAM } from "../../host/programs.ts";
 import { type Failure, runOrThrow, SYNC_MS } from "../../host/run.ts";
 import { APPLY_UNIT } from "../../host/session.ts";
 import { installUnit, removeUnit, unitFile, unitPath } from "../../host/unit.ts";
-import { writeState } from "../../model/records/access.ts";
+import { makeBackups, READY_DATABASE, readyDatabase } from "../../pve/backups.ts";
+import { writeState } from "../../state/records/access.ts";
 import {
   AFTER_BOOT_S,
   AFTER_TIMEOUT_S,
@@ -22,8 +23,7 @@ import {
   REPORT_STATE,
   RUN_FILE,
   UNIT_DIR,
-} from "../../model/records/join-guard.ts";
-import { makeBackups, READY_DATABASE, readyDatabase } from "../../pve/backups.ts";
+} from "../../state/records/join-guard.ts";
 
 export interface GuardSpec {
   readonly node: string;

@@ -9,8 +9,8 @@ import type { Host } from "../../host/host.ts";
 import type { Failure } from "../../host/run.ts";
 import { fillIn } from "../../host/script.ts";
 import { installUnit, removeUnit, unitArgument, unitFile } from "../../host/unit.ts";
-import { AFTER_TIMEOUT_S } from "../../model/records/join-guard.ts";
 import { updatePveFile } from "../../pve/files/write.ts";
+import { AFTER_TIMEOUT_S } from "../../state/records/join-guard.ts";
 import TEMPLATE from "./await-join.sh" with { type: "text" };
 
 const SCRIPT = "/var/lib/tailmox/await-join";

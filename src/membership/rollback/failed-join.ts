@@ -1,9 +1,11 @@
+import { readMembership } from "../../cluster/membership.ts";
 import { messageOf } from "../../errors.ts";
 import type { Host } from "../../host/host.ts";
 import { poll, pollUntil, withDeadline } from "../../host/run.ts";
 import { votesOf } from "../../links/index.ts";
-import { readMembership } from "../../model/membership.ts";
-import { writeState } from "../../model/records/access.ts";
+import { readCorosyncFiles } from "../../pve/node.ts";
+import { type ClusterStatus, sameName } from "../../pve/types.ts";
+import { writeState } from "../../state/records/access.ts";
 import {
   GUARD_SERVICE,
   type GuardReport,
@@ -12,9 +14,7 @@ import {
   RUN_FILE,
   readArmed,
   readReport,
-} from "../../model/records/join-guard.ts";
-import { readCorosyncFiles } from "../../pve/node.ts";
-import { type ClusterStatus, sameName } from "../../pve/types.ts";
+} from "../../state/records/join-guard.ts";
 import { disarmGuard, postponeGuard } from "./arm.ts";
 import { endUnits, restoreOutside } from "./restore.ts";
 

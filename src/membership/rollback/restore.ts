@@ -4,7 +4,6 @@ import type { Reader, Writer } from "../../host/host.ts";
 import { DATABASE } from "../../host/pve-database.ts";
 import { type Failure, runOrThrow, SYNC_MS, waitFor } from "../../host/run.ts";
 import { unix } from "../../host/unix-text.ts";
-import { type Armed, BOOT_ID } from "../../model/records/join-guard.ts";
 import {
   backupOf,
   digestPve,
@@ -15,6 +14,7 @@ import {
   SYNC,
 } from "../../pve/backups.ts";
 import { startBootGuests } from "../../pve/guests/guests.ts";
+import { type Armed, BOOT_ID } from "../../state/records/join-guard.ts";
 import { tryReadMembers } from "../own-cluster.ts";
 
 export type Backup = Pick<Armed, "copies" | "saved" | "absent">;

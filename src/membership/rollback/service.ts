@@ -4,7 +4,14 @@ import type { Argv, Host, Reader, Writer } from "../../host/host.ts";
 import { poll, waitFor } from "../../host/run.ts";
 import { removeUnitFiles } from "../../host/transient.ts";
 import { trim, unix } from "../../host/unix-text.ts";
-import { writeState } from "../../model/records/access.ts";
+import { digestPve, SYNC } from "../../pve/backups.ts";
+import { isQuorate } from "../../pve/corosync/runtime.ts";
+import { untilWritable } from "../../pve/files/probes.ts";
+import { CLUSTER_KEYS } from "../../pve/files/root-keys.ts";
+import { updatePveFile } from "../../pve/files/write.ts";
+import { readCorosyncFiles } from "../../pve/node.ts";
+import { renewCertificate } from "../../pve/pvecm.ts";
+import { writeState } from "../../state/records/access.ts";
 import {
   type Armed,
   GUARD_DIR,
@@ -14,14 +21,7 @@ import {
   REPORT_STATE,
   RUN_FILE,
   readArmed,
-} from "../../model/records/join-guard.ts";
-import { digestPve, SYNC } from "../../pve/backups.ts";
-import { isQuorate } from "../../pve/corosync/runtime.ts";
-import { untilWritable } from "../../pve/files/probes.ts";
-import { CLUSTER_KEYS } from "../../pve/files/root-keys.ts";
-import { updatePveFile } from "../../pve/files/write.ts";
-import { readCorosyncFiles } from "../../pve/node.ts";
-import { renewCertificate } from "../../pve/pvecm.ts";
+} from "../../state/records/join-guard.ts";
 import { tryReadMembers } from "../own-cluster.ts";
 import { disarmGuard } from "./arm.ts";
 import { differingOutside, endUnits, isOff, parseDigests, restoreHost } from "./restore.ts";

@@ -1,7 +1,7 @@
 import type { Host, Reader } from "../../host/host.ts";
 import type { Step } from "../../host/step.ts";
 import { hasFiles, installUnit, removeUnit } from "../../host/unit.ts";
-import { DROP_IN_PATH } from "../../model/parts/managed.ts";
+import { DROP_IN_PATH } from "../../parts/managed.ts";
 import awaitPeer from "./await-peer.sh" with { type: "text" };
 import newestConf from "./newest-conf.sh" with { type: "text" };
 

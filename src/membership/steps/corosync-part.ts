@@ -1,9 +1,9 @@
+import { lanFallbackUpdate } from "../../cluster/access/lan-fallback.ts";
 import type { Reader } from "../../host/host.ts";
 import { isInstalledProgram } from "../../host/program.ts";
 import type { Step } from "../../host/step.ts";
-import { lanFallbackUpdate } from "../../model/access/lan-fallback.ts";
-import { DROP_IN_PATH, isManagedTailnetNode } from "../../model/parts/managed.ts";
-import type { Part } from "../../model/parts/part.ts";
+import { DROP_IN_PATH, isManagedTailnetNode } from "../../parts/managed.ts";
+import type { Part } from "../../parts/part.ts";
 import { corosyncOrder, hasCurrentDropIn, hasDropIn } from "./corosync-drop-in.ts";
 
 /** Keeps the drop-in and the LAN fallback at the installed release. The drop-in takes effect at corosync's next start. */

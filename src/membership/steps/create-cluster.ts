@@ -1,3 +1,5 @@
+import { withClusterLock } from "../../cluster/lock.ts";
+import { readMembership } from "../../cluster/membership.ts";
 import { messageOf, UserError } from "../../errors.ts";
 import { lastLines } from "../../format.ts";
 import { clock, isoNow } from "../../host/clock.ts";
@@ -8,10 +10,6 @@ import type { Step, StepResult } from "../../host/step.ts";
 import { runInUnit } from "../../host/transient.ts";
 import { unix } from "../../host/unix-text.ts";
 import { FIRST_ID, FOUNDERS_SETTINGS, settingsEdit, tuneTexts } from "../../links/index.ts";
-import { withClusterLock } from "../../model/lock.ts";
-import { readMembership } from "../../model/membership.ts";
-import { writeState } from "../../model/records/access.ts";
-import { CREATED_STATE } from "../../model/records/created.ts";
 import { AUTHKEY, MASTER_CONF } from "../../pve/corosync/files.ts";
 import { openCorosyncConfig } from "../../pve/corosync/publish.ts";
 import { generateAuthKey, restartCorosync } from "../../pve/corosync/runtime.ts";
@@ -19,6 +17,8 @@ import { gaveUp, readGivenUp } from "../../pve/pmxcfs.ts";
 import { syncDisk, untilProxmoxAnswers } from "../../pve/publish-address.ts";
 import { createCommand } from "../../pve/pvecm.ts";
 import type { ClusterStatus, Membership } from "../../pve/types.ts";
+import { writeState } from "../../state/records/access.ts";
+import { CREATED_STATE } from "../../state/records/created.ts";
 import { untilQuorate } from "../own-cluster.ts";
 import { SMALL_MESSAGES, startSmallMessages } from "./message-size.ts";
 

@@ -1,13 +1,11 @@
+import { withClusterLock } from "../../cluster/lock.ts";
+import { readMembership } from "../../cluster/membership.ts";
 import { reasonOf, UserError } from "../../errors.ts";
 import { backupPath, type Host, type Writer } from "../../host/host.ts";
 import { type Failure, runOrThrow, waitFor } from "../../host/run.ts";
 import { readState } from "../../host/state-file.ts";
 import type { Step } from "../../host/step.ts";
 import { runTransient } from "../../host/transient.ts";
-import { withClusterLock } from "../../model/lock.ts";
-import { readMembership } from "../../model/membership.ts";
-import { writeState } from "../../model/records/access.ts";
-import { CREATED_STATE } from "../../model/records/created.ts";
 import { digestPve, makeBackups } from "../../pve/backups.ts";
 import { AUTHKEY, LOCAL_CONF, MASTER_CONF, readNodeList } from "../../pve/corosync/files.ts";
 import { QDEVICE_DIR } from "../../pve/corosync/qdevice.ts";
@@ -15,6 +13,8 @@ import { removePveFiles } from "../../pve/files/write.ts";
 import { syncDisk, untilProxmoxAnswers } from "../../pve/publish-address.ts";
 import { renewCertificate } from "../../pve/pvecm.ts";
 import type { ClusterStatus } from "../../pve/types.ts";
+import { writeState } from "../../state/records/access.ts";
+import { CREATED_STATE } from "../../state/records/created.ts";
 import { tryReadCluster, untilQuorate } from "../own-cluster.ts";
 import { type Backup, compareDigests, endUnits, putBack } from "../rollback/restore.ts";
 

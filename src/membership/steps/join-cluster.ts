@@ -14,6 +14,8 @@
 // - Joined: systemd removes `joining` as soon as pvecm reports success. From then on, nothing restores this host.
 // - Done: `up` has verified the cluster and disarmed the rollback. The backup is kept.
 
+import { readMembership } from "../../cluster/membership.ts";
+import type { RingPosition } from "../../cluster/peers.ts";
 import { UserError } from "../../errors.ts";
 import { timeSpan } from "../../format.ts";
 import { clock } from "../../host/clock.ts";
@@ -21,13 +23,11 @@ import type { Host, HostKey, Writer } from "../../host/host.ts";
 import type { Step } from "../../host/step.ts";
 import { runInUnit, type UnitResult } from "../../host/transient.ts";
 import { idAtTheEnd, votesOf } from "../../links/index.ts";
-import { readMembership } from "../../model/membership.ts";
-import type { RingPosition } from "../../model/peers.ts";
-import { AFTER_BOOT_S, AFTER_TIMEOUT_S, readArmed } from "../../model/records/join-guard.ts";
 import { linkPort } from "../../pve/corosync/conf.ts";
 import { syncDisk, untilProxmoxAnswers } from "../../pve/publish-address.ts";
 import { joinCommand, readJoinOutput } from "../../pve/pvecm.ts";
 import { type ClusterNode, type ClusterStatus, isSameCluster } from "../../pve/types.ts";
+import { AFTER_BOOT_S, AFTER_TIMEOUT_S, readArmed } from "../../state/records/join-guard.ts";
 import type { ArchiveSurvey } from "../import/archives.ts";
 import { importIntoCluster, revertImport } from "../import/import.ts";
 import {

@@ -7,8 +7,8 @@ import type { Argv, Host, Reader, Writer } from "../../host/host.ts";
 import { stopAsked } from "../../host/interrupt.ts";
 import { poll, type RunResult } from "../../host/run.ts";
 import type { Step } from "../../host/step.ts";
-import { replaceState } from "../../model/records/access.ts";
-import { LOGIN_STATE } from "../../model/records/login.ts";
+import { replaceState } from "../../state/records/access.ts";
+import { LOGIN_STATE } from "../../state/records/login.ts";
 import {
   AFTER_HEADSCALE_LOGOUT,
   adminPage,

@@ -7,11 +7,11 @@
  * before a join, or before a node goes away, which may return behind another router.
  */
 
+import { openCluster } from "../../cluster/cluster.ts";
 import { UserError } from "../../errors.ts";
 import type { Host } from "../../host/host.ts";
 import { waitFor } from "../../host/run.ts";
 import type { Step } from "../../host/step.ts";
-import { openCluster } from "../../model/cluster.ts";
 import { editTotem, parseSections } from "../../pve/corosync/conf.ts";
 import { LOCAL_CONF } from "../../pve/corosync/files.ts";
 import { readQuorum, restartCorosync, sendsLargeMessages } from "../../pve/corosync/runtime.ts";

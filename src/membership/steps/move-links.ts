@@ -1,7 +1,7 @@
+import type { Cluster } from "../../cluster/cluster.ts";
 import { reasonOf, UserError } from "../../errors.ts";
 import type { Host } from "../../host/host.ts";
 import { pollUntil, waitFor } from "../../host/run.ts";
-import type { Cluster } from "../../model/cluster.ts";
 import type { Cmap } from "../../pve/corosync/cmap.ts";
 import { linkPort, parseCorosyncConf } from "../../pve/corosync/conf.ts";
 import { LOCAL_CONF, MASTER_CONF } from "../../pve/corosync/files.ts";

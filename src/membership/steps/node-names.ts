@@ -1,10 +1,10 @@
+import { distributeNames, readHosts } from "../../cluster/access/hosts-steps.ts";
+import { editHosts, namesForNode, namesOfAll } from "../../cluster/hosts-file.ts";
 import { messageOf } from "../../errors.ts";
 import { counted } from "../../format.ts";
 import { BACKUPS, type Host } from "../../host/host.ts";
 import { poll } from "../../host/run.ts";
 import type { Step, StepResult } from "../../host/step.ts";
-import { distributeNames, readHosts } from "../../model/access/hosts-steps.ts";
-import { editHosts, namesForNode, namesOfAll } from "../../model/hosts-file.ts";
 import { syncNode } from "../../pve/publish-address.ts";
 import { type ClusterNode, sameName } from "../../pve/types.ts";
 import { tryReadCluster } from "../own-cluster.ts";

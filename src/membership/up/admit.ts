@@ -1,3 +1,6 @@
+import { readMembership } from "../../cluster/membership.ts";
+import { type Called, calledOf, isCalled } from "../../cluster/peers.ts";
+import { isWhole } from "../../cluster/planned-absence.ts";
 import { UserError } from "../../errors.ts";
 import { timeSpan } from "../../format.ts";
 import { clock } from "../../host/clock.ts";
@@ -12,9 +15,6 @@ import {
   formatMembership,
   startBeacon,
 } from "../../links/index.ts";
-import { readMembership } from "../../model/membership.ts";
-import { type Called, calledOf, isCalled } from "../../model/peers.ts";
-import { isWhole } from "../../model/planned-absence.ts";
 import { readLocalNode } from "../../pve/node.ts";
 import type { ClusterStatus } from "../../pve/types.ts";
 import { assertFit } from "../../tailnet/cli/fit.ts";

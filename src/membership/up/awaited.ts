@@ -1,4 +1,4 @@
-import type { Peer } from "../../model/peers.ts";
+import type { Peer } from "../../cluster/peers.ts";
 import type { ClusterNode } from "../../pve/types.ts";
 import type { Decision } from "./rules.ts";
 

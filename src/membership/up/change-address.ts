@@ -1,9 +1,9 @@
+import { withClusterLock } from "../../cluster/lock.ts";
+import { readMembership } from "../../cluster/membership.ts";
 import { UserError } from "../../errors.ts";
 import type { Host } from "../../host/host.ts";
 import { type Failure, runOrThrow, waitFor } from "../../host/run.ts";
 import type { Step } from "../../host/step.ts";
-import { withClusterLock } from "../../model/lock.ts";
-import { readMembership } from "../../model/membership.ts";
 import {
   firstLink,
   linkAddress,

@@ -1,10 +1,10 @@
+import { readMembership } from "../../cluster/membership.ts";
+import type { Peer } from "../../cluster/peers.ts";
 import { UserError } from "../../errors.ts";
 import { poll } from "../../host/run.ts";
 import { applySteps, type Step } from "../../host/step.ts";
 import { agreed } from "../../host/ui.ts";
 import { compareAddresses } from "../../ip.ts";
-import { readMembership } from "../../model/membership.ts";
-import type { Peer } from "../../model/peers.ts";
 import { type ClusterStatus, isSameCluster } from "../../pve/types.ts";
 import { revertImport } from "../import/import.ts";
 import { removeStoppedNode } from "../qdevice/stopped-node.ts";

@@ -1,7 +1,7 @@
+import { openCluster } from "../../cluster/cluster.ts";
 import { UserError } from "../../errors.ts";
 import type { Host } from "../../host/host.ts";
 import type { Step } from "../../host/step.ts";
-import { openCluster } from "../../model/cluster.ts";
 import { HA_NOTE } from "../../pve/ha/disarm.ts";
 import type { ClusterStatus } from "../../pve/types.ts";
 import type { JoinLock } from "../steps/join-cluster.ts";

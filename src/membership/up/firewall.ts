@@ -1,9 +1,6 @@
-/** When `up` adds the rules of src/model/access/tailnet-rules.ts, and when `undo` removes them. */
+/** When `up` adds the rules of src/cluster/access/tailnet-rules.ts, and when `undo` removes them. */
 
-import { UserError } from "../../errors.ts";
-import type { Reader } from "../../host/host.ts";
-import type { Step } from "../../host/step.ts";
-import { editRules } from "../../model/access/lan-rule.ts";
+import { editRules } from "../../cluster/access/lan-rule.ts";
 import {
   admitPeersAdvice,
   formatOpenings,
@@ -11,7 +8,10 @@ import {
   tailnetAccessOf,
   tailnetRuleSteps,
   withoutTailnetRules,
-} from "../../model/access/tailnet-rules.ts";
+} from "../../cluster/access/tailnet-rules.ts";
+import { UserError } from "../../errors.ts";
+import type { Reader } from "../../host/host.ts";
+import type { Step } from "../../host/step.ts";
 import { readPveFile } from "../../pve/files/pve-files.ts";
 import {
   CLUSTER_FIREWALL,

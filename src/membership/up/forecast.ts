@@ -1,3 +1,6 @@
+import type { RingPosition } from "../../cluster/peers.ts";
+import { awayIn, withoutAway } from "../../cluster/planned-absence.ts";
+import { formatMayFail, type Spare, spareOf } from "../../cluster/votes.ts";
 import { UserError } from "../../errors.ts";
 import type { Reader } from "../../host/host.ts";
 import {
@@ -17,9 +20,6 @@ import {
   probeFrom,
   ringPosition,
 } from "../../links/index.ts";
-import type { RingPosition } from "../../model/peers.ts";
-import { awayIn, withoutAway } from "../../model/planned-absence.ts";
-import { formatMayFail, type Spare, spareOf } from "../../model/votes.ts";
 import { MASTER_CONF } from "../../pve/corosync/files.ts";
 import { usesHa } from "../../pve/ha/resources.ts";
 import type { ClusterStatus } from "../../pve/types.ts";

@@ -1,8 +1,8 @@
 import { throwAll, UserError } from "../../errors.ts";
 import { counted } from "../../format.ts";
-import type { Restart } from "../../model/records/before-join.ts";
 import { startupOf } from "../../pve/guests/config.ts";
 import { lowestVmid, NO_VMID_LEFT, type VmidRules } from "../../pve/guests/vmids.ts";
+import type { Restart } from "../../state/records/before-join.ts";
 import { type ArchiveSurvey, surveyArchives } from "../import/archives.ts";
 import {
   allVolumes,

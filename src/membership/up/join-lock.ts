@@ -1,9 +1,9 @@
+import { type HeldLock, type LockHolder, lockNodeOf, takeClusterLock } from "../../cluster/lock.ts";
+import { cannotDoWithout, isWhole } from "../../cluster/planned-absence.ts";
 import { UserError } from "../../errors.ts";
 import type { Host } from "../../host/host.ts";
 import { pollUntil } from "../../host/run.ts";
 import { votesOf } from "../../links/index.ts";
-import { type HeldLock, type LockHolder, lockNodeOf, takeClusterLock } from "../../model/lock.ts";
-import { cannotDoWithout, isWhole } from "../../model/planned-absence.ts";
 import { armHaAgain, withHaDisarmed } from "../../pve/ha/disarm.ts";
 import { type ClusterStatus, isSameCluster, sameName } from "../../pve/types.ts";
 import type { JoinLock } from "../steps/join-cluster.ts";

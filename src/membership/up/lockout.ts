@@ -1,12 +1,12 @@
 import { isIP } from "node:net";
+import { admitCommand, admittedLans, isOwnNetwork, lanAccessOf } from "../../cluster/access/lan-rule.ts";
+import { admitPeersAdvice, tailnetAccessOf, withTailnetRules } from "../../cluster/access/tailnet-rules.ts";
+import { readOwnLan } from "../../cluster/own-lan.ts";
 import { UserError } from "../../errors.ts";
 import type { Host, Reader } from "../../host/host.ts";
 import { commandFailed, runOrThrow } from "../../host/run.ts";
 import { unix } from "../../host/unix-text.ts";
 import { inTailnetRange } from "../../ip.ts";
-import { admitCommand, admittedLans, isOwnNetwork, lanAccessOf } from "../../model/access/lan-rule.ts";
-import { admitPeersAdvice, tailnetAccessOf, withTailnetRules } from "../../model/access/tailnet-rules.ts";
-import { readOwnLan } from "../../model/own-lan.ts";
 import {
   type AdminSession,
   CLUSTER_FIREWALL,

@@ -1,11 +1,11 @@
 /** Decides whether this host gets another name before it becomes a node. src/membership/rename/ makes the change. */
 
+import { readHosts } from "../../cluster/access/hosts-steps.ts";
+import { resolveIn } from "../../cluster/hosts-file.ts";
+import { type Called, findPeer } from "../../cluster/peers.ts";
 import { UserError } from "../../errors.ts";
 import type { Plan } from "../../host/step.ts";
 import { awaitPeers, visiblePeers } from "../../links/index.ts";
-import { readHosts } from "../../model/access/hosts-steps.ts";
-import { resolveIn } from "../../model/hosts-file.ts";
-import { type Called, findPeer } from "../../model/peers.ts";
 import { sameName } from "../../pve/types.ts";
 import { readConnection } from "../../tailnet/cli/tailnet.ts";
 import { renameObstacles } from "../rename/obstacles.ts";

@@ -1,6 +1,6 @@
+import { loginObstacles } from "../../cluster/access/root-login.ts";
+import { namesOfAll } from "../../cluster/hosts-file.ts";
 import { combined, obstacleOf, throwAll, UserError } from "../../errors.ts";
-import { loginObstacles } from "../../model/access/root-login.ts";
-import { namesOfAll } from "../../model/hosts-file.ts";
 import { planMerge } from "../import/import.ts";
 import { underPresentName } from "../rename/preview.ts";
 import { assertNotRed, type JoinPreview } from "./forecast.ts";

@@ -1,3 +1,5 @@
+import { calledOf, findPeer, type Peer } from "../../cluster/peers.ts";
+import { awayIn } from "../../cluster/planned-absence.ts";
 import { UserError } from "../../errors.ts";
 import { counted } from "../../format.ts";
 import type { Host } from "../../host/host.ts";
@@ -30,8 +32,6 @@ import {
   type VisiblePeer,
   visiblePeers,
 } from "../../links/index.ts";
-import { calledOf, findPeer, type Peer } from "../../model/peers.ts";
-import { awayIn } from "../../model/planned-absence.ts";
 import type { ClusterStatus } from "../../pve/types.ts";
 import { readTailnet, withTag } from "../../tailnet/cli/tailnet.ts";
 import type { ReachNode } from "../steps/node-names.ts";

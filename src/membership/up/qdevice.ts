@@ -4,20 +4,20 @@
  * The second vote of a primary site also goes only then.
  */
 
+import { type Cluster, openCluster } from "../../cluster/cluster.ts";
+import { formatVoters, type Voter, votersWith, votesOfVoters } from "../../cluster/votes.ts";
 import type { Host } from "../../host/host.ts";
 import { runOrThrow } from "../../host/run.ts";
 import type { Step } from "../../host/step.ts";
-import { type Cluster, openCluster } from "../../model/cluster.ts";
-import { openState, replaceState } from "../../model/records/access.ts";
-import { SECOND_VOTE_STATE } from "../../model/records/before-join.ts";
-import { needsQdevice, QDEVICE_STATE } from "../../model/records/qdevice.ts";
-import { formatVoters, type Voter, votersWith, votesOfVoters } from "../../model/votes.ts";
 import { isThere } from "../../pve/backups.ts";
 import { hasQdeviceStore, QDEVICE_DIR } from "../../pve/corosync/qdevice.ts";
 import { HA_NOTE, tooOldToDisarm } from "../../pve/ha/disarm.ts";
 import { HA_RESOURCES, hasHaResources } from "../../pve/ha/resources.ts";
 import { majorityOf, primaryOf } from "../../pve/quorum.ts";
 import { type ClusterStatus, sameName } from "../../pve/types.ts";
+import { openState, replaceState } from "../../state/records/access.ts";
+import { SECOND_VOTE_STATE } from "../../state/records/before-join.ts";
+import { needsQdevice, QDEVICE_STATE } from "../../state/records/qdevice.ts";
 import { setVotes, withoutPrimary } from "../qdevice/second-vote.ts";
 import { planQdevice, type QdevicePlan, settleQdevice } from "../qdevice/set-aside.ts";
 import { failure, untilVoting } from "../qdevice/steps.ts";

@@ -1,7 +1,7 @@
+import { commonCode, type Peer } from "../../cluster/peers.ts";
+import { awayIn } from "../../cluster/planned-absence.ts";
 import { combined, UserError } from "../../errors.ts";
 import { votesOf } from "../../links/index.ts";
-import { commonCode, type Peer } from "../../model/peers.ts";
-import { awayIn } from "../../model/planned-absence.ts";
 import type { ClusterNode, ClusterStatus } from "../../pve/types.ts";
 import type { Decision, Refusal } from "./rules.ts";
 

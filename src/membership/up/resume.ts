@@ -1,10 +1,11 @@
+import { ownNameBack, readLostName } from "../../cluster/access/own-name.ts";
 import { UserError } from "../../errors.ts";
 import type { Host } from "../../host/host.ts";
 import { waitFor } from "../../host/run.ts";
 import { applySteps, type Plan } from "../../host/step.ts";
 import { agreed, type Progress } from "../../host/ui.ts";
-import { ownNameBack, readLostName } from "../../model/access/own-name.ts";
-import { writeState } from "../../model/records/access.ts";
+import { readLocalNode } from "../../pve/node.ts";
+import { writeState } from "../../state/records/access.ts";
 import {
   type Armed,
   GUARD_DIR,
@@ -15,8 +16,7 @@ import {
   readArmed,
   readReport,
   whenItFires,
-} from "../../model/records/join-guard.ts";
-import { readLocalNode } from "../../pve/node.ts";
+} from "../../state/records/join-guard.ts";
 import { planInterruptedRenumbering } from "../import/restart.ts";
 import { planHalfRename, planInterruptedRename } from "../rename/unfinished.ts";
 import { disarmGuard } from "../rollback/arm.ts";

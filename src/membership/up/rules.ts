@@ -1,8 +1,8 @@
+import { findPeer, type Peer } from "../../cluster/peers.ts";
+import { awayIn, cannotDoWithout, isWhole, withoutAway } from "../../cluster/planned-absence.ts";
 import type { UserError } from "../../errors.ts";
 import { compareAddresses, inTailnetRange } from "../../ip.ts";
 import { isConfirmed } from "../../links/index.ts";
-import { findPeer, type Peer } from "../../model/peers.ts";
-import { awayIn, cannotDoWithout, isWhole, withoutAway } from "../../model/planned-absence.ts";
 import { majorityOf } from "../../pve/quorum.ts";
 import {
   type ClusterNode,

@@ -1,22 +1,22 @@
 /** `up --site`, and what `up` says about the sites. Without the option, the step that applies the settings detects them. */
 
 import { z } from "zod";
-import { UserError } from "../../errors.ts";
-import type { Reader } from "../../host/host.ts";
-import type { Step } from "../../host/step.ts";
-import { openCluster } from "../../model/cluster.ts";
-import { detectSites } from "../../model/detect-sites.ts";
-import { SETTINGS_STATE } from "../../model/records/settings.ts";
-import { SITE } from "../../model/settings/keys.ts";
-import { forNode, parseSettings, writeSettings } from "../../model/settings/settings.ts";
+import { openCluster } from "../../cluster/cluster.ts";
+import { detectSites } from "../../cluster/detect-sites.ts";
 import {
   formatLayout,
   majorityWarnings,
   regroupingNotes,
   unknownSiteAdvice,
-} from "../../model/sites/layout.ts";
-import { assertNoNodeName, siteChanges } from "../../model/sites/names.ts";
-import { readSites, siteOf, siteWith } from "../../model/sites/sites.ts";
+} from "../../cluster/sites/layout.ts";
+import { assertNoNodeName, siteChanges } from "../../cluster/sites/names.ts";
+import { readSites, siteOf, siteWith } from "../../cluster/sites/sites.ts";
+import { UserError } from "../../errors.ts";
+import type { Reader } from "../../host/host.ts";
+import type { Step } from "../../host/step.ts";
+import { SETTINGS_STATE } from "../../state/records/settings.ts";
+import { SITE } from "../../state/settings/keys.ts";
+import { forNode, parseSettings, writeSettings } from "../../state/settings/settings.ts";
 import type { UpContext } from "./types.ts";
 
 /** `member` is a node of the cluster that this host joins. Throws E_USAGE. */

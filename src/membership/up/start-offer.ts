@@ -1,13 +1,13 @@
 /** Offers the setting start-without-quorum. The answer only goes into the plan, and a No is stored as "off". */
 
+import { isNamedLikeService } from "../../cluster/guests/boot-needs.ts";
+import { type NodeNeeds, readNeeds } from "../../cluster/guests/read-needs.ts";
 import type { Reader } from "../../host/host.ts";
 import type { Consent } from "../../host/ui.ts";
-import { isNamedLikeService } from "../../model/guests/boot-needs.ts";
-import { type NodeNeeds, readNeeds } from "../../model/guests/read-needs.ts";
-import { MAY_RUN_TWICE } from "../../model/no-quorum/coverage.ts";
-import { SETTINGS_STATE } from "../../model/records/settings.ts";
-import { START_WITHOUT_QUORUM, type StartMode } from "../../model/settings/keys.ts";
-import { parseSettings, type Settings } from "../../model/settings/settings.ts";
+import { MAY_RUN_TWICE } from "../../quorum/no-quorum/coverage.ts";
+import { SETTINGS_STATE } from "../../state/records/settings.ts";
+import { START_WITHOUT_QUORUM, type StartMode } from "../../state/settings/keys.ts";
+import { parseSettings, type Settings } from "../../state/settings/settings.ts";
 import type { UpUi } from "./types.ts";
 
 export interface StartHost {

@@ -5,26 +5,26 @@
  * power failure before that, the automatic rollback makes the host standalone and starts its guests.
  */
 
+import { type NeededGuest, neededAmong } from "../../cluster/guests/boot-needs.ts";
+import { readNeeds } from "../../cluster/guests/read-needs.ts";
 import type { Host } from "../../host/host.ts";
 import { isMasked } from "../../host/mask.ts";
 import { programSteps } from "../../host/program.ts";
 import { ensureStep, type Step } from "../../host/step.ts";
-import { type NeededGuest, neededAmong } from "../../model/guests/boot-needs.ts";
-import { readNeeds } from "../../model/guests/read-needs.ts";
+import { applyOn, resultOfReports } from "../../parts/steps.ts";
+import { syncNode } from "../../pve/publish-address.ts";
 import {
   joinObstacles,
   MAY_RUN_TWICE,
   type StartObstacle,
   whyNotCovered,
-} from "../../model/no-quorum/coverage.ts";
-import { whyModuleUnfit } from "../../model/no-quorum/module.ts";
-import { installStartUnit, isStartUnitEnabled, readUnitObstacles } from "../../model/no-quorum/unit.ts";
-import { applyOn, resultOfReports } from "../../model/parts/steps.ts";
-import { openState } from "../../model/records/access.ts";
-import { NEEDED_STATE, START_PARTS, START_UNIT } from "../../model/records/no-quorum.ts";
-import { START_WITHOUT_QUORUM, type StartMode } from "../../model/settings/keys.ts";
-import { describeChange, writeSettings } from "../../model/settings/settings.ts";
-import { syncNode } from "../../pve/publish-address.ts";
+} from "../../quorum/no-quorum/coverage.ts";
+import { whyModuleUnfit } from "../../quorum/no-quorum/module.ts";
+import { installStartUnit, isStartUnitEnabled, readUnitObstacles } from "../../quorum/no-quorum/unit.ts";
+import { openState } from "../../state/records/access.ts";
+import { NEEDED_STATE, START_PARTS, START_UNIT } from "../../state/records/no-quorum.ts";
+import { START_WITHOUT_QUORUM, type StartMode } from "../../state/settings/keys.ts";
+import { describeChange, writeSettings } from "../../state/settings/settings.ts";
 import { joinShell } from "./peers.ts";
 import type { Decision } from "./rules.ts";
 import { readPublicSettings, type StartHost } from "./start-offer.ts";

@@ -1,12 +1,12 @@
 import { isIP, isIPv4 } from "node:net";
+import { subnetRoutes } from "../../cluster/access/subnet-routes.ts";
+import { resolveIn } from "../../cluster/hosts-file.ts";
 import type { Host, Reader } from "../../host/host.ts";
 import { readRoute, resolveName } from "../../host/network.ts";
 import type { Step } from "../../host/step.ts";
 import type { Progress } from "../../host/ui.ts";
 import { unix } from "../../host/unix-text.ts";
 import { isTailnetAddress } from "../../ip.ts";
-import { subnetRoutes } from "../../model/access/subnet-routes.ts";
-import { resolveIn } from "../../model/hosts-file.ts";
 import { type RemoteServer, readRemoteServers } from "../../pve/remote-servers.ts";
 import { changeSetting, isMagicDnsName, offCommand } from "../../tailnet/cli/settings.ts";
 import { type HurtfulSetting, hurtfulSettings, type TailnetStatus } from "../../tailnet/cli/tailnet.ts";

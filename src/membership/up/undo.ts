@@ -1,19 +1,11 @@
-import { throwAll, UserError } from "../../errors.ts";
-import { counted } from "../../format.ts";
-import { switchOff } from "../../health/index.ts";
-import type { Host } from "../../host/host.ts";
-import { uninstallCommand } from "../../host/program.ts";
-import { applySteps, type Step } from "../../host/step.ts";
-import { agreed, type Consent } from "../../host/ui.ts";
-import { unshape } from "../../links/index.ts";
 import {
   cleanTemplate,
   hasTemplateLines,
   planRestoredHosts,
   restoreHostsFile,
-} from "../../model/access/hosts-steps.ts";
-import { hasLanFallback, removeLanFallback } from "../../model/access/lan-fallback.ts";
-import { planLanRuleRemoval } from "../../model/access/lan-rule.ts";
+} from "../../cluster/access/hosts-steps.ts";
+import { hasLanFallback, removeLanFallback } from "../../cluster/access/lan-fallback.ts";
+import { planLanRuleRemoval } from "../../cluster/access/lan-rule.ts";
 import {
   askPort443,
   hasRenewal,
@@ -21,21 +13,29 @@ import {
   stopRenewing,
   stopServing,
   unsetCertificate,
-} from "../../model/access/web-interface.ts";
-import { assertNoThinJobs, planWatchRemoval } from "../../model/disks/thin/service/removal.ts";
-import { resolveIn } from "../../model/hosts-file.ts";
-import { readMembership } from "../../model/membership.ts";
-import { hasTimer, installTimer, removeTimer } from "../../model/parts/timer.ts";
-import { hasProtection, removeProtection } from "../../model/protection/protection.ts";
-import { SHAPER } from "../../model/records/bandwidth.ts";
-import { readLanRecord, readLanState } from "../../model/records/lan-move.ts";
-import { LOGIN_STATE } from "../../model/records/login.ts";
-import { WEB_STATE } from "../../model/records/web.ts";
-import { planLocalStateUndo, planStateUndo } from "../../model/registry/clean-up.ts";
-import { hasSnippetTimer, removeSnippetTimer } from "../../model/replicas/snippets.ts";
+} from "../../cluster/access/web-interface.ts";
+import { resolveIn } from "../../cluster/hosts-file.ts";
+import { readMembership } from "../../cluster/membership.ts";
+import { hasSnippetTimer, removeSnippetTimer } from "../../cluster/replicas/snippets.ts";
+import { throwAll, UserError } from "../../errors.ts";
+import { counted } from "../../format.ts";
+import { hasProtection, removeProtection } from "../../holds/install.ts";
+import type { Host } from "../../host/host.ts";
+import { uninstallCommand } from "../../host/program.ts";
+import { applySteps, type Step } from "../../host/step.ts";
+import { agreed, type Consent } from "../../host/ui.ts";
+import { unshape } from "../../links/index.ts";
+import { switchOff } from "../../monitor/index.ts";
+import { hasTimer, installTimer, removeTimer } from "../../parts/timer.ts";
 import { type LocalNode, readLocalNode } from "../../pve/node.ts";
 import { publishAddress } from "../../pve/publish-address.ts";
 import { CERTIFICATE, readProxyCertificate } from "../../pve/web-certificate.ts";
+import { SHAPER } from "../../state/records/bandwidth.ts";
+import { readLanRecord, readLanState } from "../../state/records/lan-move.ts";
+import { LOGIN_STATE } from "../../state/records/login.ts";
+import { WEB_STATE } from "../../state/records/web.ts";
+import { planLocalStateUndo, planStateUndo } from "../../state/registry/clean-up.ts";
+import { assertNoThinJobs, planWatchRemoval } from "../../storage/thin/service/removal.ts";
 import { LIST_PATH, sourcesList } from "../../tailnet/cli/login.ts";
 import { readTailnet, type TailnetFacts } from "../../tailnet/cli/tailnet.ts";
 import { planServiceRemoval } from "../guest-network.ts";
@@ -119,7 +119,7 @@ export async function undo(host: Host, options: UndoOptions, ui: UpUi): Promise<
 
 /**
  * `recordSteps` remove the network service, and the files in /etc/pve that the registry marks with `undo: "delete"`
- * (src/model/registry/registry.ts). Every other entry with `undo: "step"` needs a step here, which simulated-undo.test.ts checks.
+ * (src/state/registry/registry.ts). Every other entry with `undo: "step"` needs a step here, which simulated-undo.test.ts checks.
  */
 async function planUndo(
   host: Host,

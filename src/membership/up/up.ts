@@ -1,11 +1,11 @@
+import type { Finding } from "../../cluster/peers.ts";
 import { combined, detailsOf, obstacleOf, throwAll, UserError } from "../../errors.ts";
 import type { Host } from "../../host/host.ts";
 import { applySteps, type Plan, type Step } from "../../host/step.ts";
 import { agreed } from "../../host/ui.ts";
 import type { Beacon, Mesh } from "../../links/index.ts";
-import type { Finding } from "../../model/peers.ts";
-import type { StartMode } from "../../model/settings/keys.ts";
 import type { ClusterStatus, Membership } from "../../pve/types.ts";
+import type { StartMode } from "../../state/settings/keys.ts";
 import { planRename } from "../rename/rename.ts";
 import { type CheckedHost, checkHost, openLocalRisks } from "./check-host.ts";
 import { checkForOtherCluster, clearOwnEntry, decideWhatToDo } from "./create-or-join.ts";

@@ -1,8 +1,8 @@
+import { missingVotes, withoutAway } from "../../cluster/planned-absence.ts";
 import { messageOf, UserError } from "../../errors.ts";
 import type { Host, Reader } from "../../host/host.ts";
 import { concurrently, pollUntil } from "../../host/run.ts";
 import type { Phase, Progress } from "../../host/ui.ts";
-import { missingVotes, withoutAway } from "../../model/planned-absence.ts";
 import { linkPort } from "../../pve/corosync/conf.ts";
 import { withTestFile } from "../../pve/files/probes.ts";
 import { countRunning } from "../../pve/membership.ts";

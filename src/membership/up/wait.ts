@@ -1,9 +1,9 @@
+import { lockHolder } from "../../cluster/lock.ts";
 import { timeSpan } from "../../format.ts";
 import { clock } from "../../host/clock.ts";
 import { stopAsked } from "../../host/interrupt.ts";
 import { fingerprint } from "../../host/ssh.ts";
 import type { Beacon } from "../../links/index.ts";
-import { lockHolder } from "../../model/lock.ts";
 import { readRootKey } from "../steps/authorize.ts";
 import { type Awaited, awaitedBy } from "./awaited.ts";
 import { refreshPeers } from "./peers.ts";

@@ -1,13 +1,13 @@
 import { isIPv4 } from "node:net";
+import { readLoginProblems } from "../../cluster/access/root-login.ts";
+import type { HostsEntry } from "../../cluster/hosts-file.ts";
+import type { Peer } from "../../cluster/peers.ts";
+import { fencingWarnings, votersWith } from "../../cluster/votes.ts";
 import { UserError } from "../../errors.ts";
 import { readHostsManager } from "../../host/cloud-init.ts";
 import type { Host, Reader } from "../../host/host.ts";
 import { resolveName } from "../../host/network.ts";
 import { unix } from "../../host/unix-text.ts";
-import { readLoginProblems } from "../../model/access/root-login.ts";
-import type { HostsEntry } from "../../model/hosts-file.ts";
-import type { Peer } from "../../model/peers.ts";
-import { fencingWarnings, votersWith } from "../../model/votes.ts";
 import { HA_RESOURCES, hasHaResources } from "../../pve/ha/resources.ts";
 import { inStorages } from "../../pve/remote-servers.ts";
 import { type ClusterStatus, sameName } from "../../pve/types.ts";

@@ -3,12 +3,12 @@
  * once for each change: certificate authorities limit failed requests, and the owner may turn `serve` off by hand.
  */
 
-import { PUBLISHES_HOSTNAME, planRenewalUpdate } from "../../model/access/web-interface.ts";
-import { recordWebMode } from "../../model/access/web-mode.ts";
-import type { Part, PartContext, PartStep } from "../../model/parts/part.ts";
-import { WEB_STATE, type WebMode } from "../../model/records/web.ts";
-import { NODE_WEB, WEB } from "../../model/settings/keys.ts";
-import { forNode, proposeSettings, writeSettings } from "../../model/settings/settings.ts";
+import { PUBLISHES_HOSTNAME, planRenewalUpdate } from "../../cluster/access/web-interface.ts";
+import { recordWebMode } from "../../cluster/access/web-mode.ts";
+import type { Part, PartContext, PartStep } from "../../parts/part.ts";
+import { WEB_STATE, type WebMode } from "../../state/records/web.ts";
+import { NODE_WEB, WEB } from "../../state/settings/keys.ts";
+import { forNode, proposeSettings, writeSettings } from "../../state/settings/settings.ts";
 import { readConnection } from "../../tailnet/cli/tailnet.ts";
 import { assertWebPossible, chooseWeb, readWeb, refused, stepsFor, type WebFacts } from "./web.ts";
 

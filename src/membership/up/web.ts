@@ -1,8 +1,3 @@
-import { UserError } from "../../errors.ts";
-import type { Host } from "../../host/host.ts";
-import type { Step } from "../../host/step.ts";
-import { tryTls, untilSteady } from "../../host/tls.ts";
-import type { Phase } from "../../host/ui.ts";
 import {
   askPort443,
   fetchCertificate,
@@ -10,9 +5,14 @@ import {
   scheduleRenewal,
   serveWeb,
   setCertificate,
-} from "../../model/access/web-interface.ts";
-import { readWebModes, recordWebMode } from "../../model/access/web-mode.ts";
-import type { HostsEntry } from "../../model/hosts-file.ts";
+} from "../../cluster/access/web-interface.ts";
+import { readWebModes, recordWebMode } from "../../cluster/access/web-mode.ts";
+import type { HostsEntry } from "../../cluster/hosts-file.ts";
+import { UserError } from "../../errors.ts";
+import type { Host } from "../../host/host.ts";
+import type { Step } from "../../host/step.ts";
+import { tryTls, untilSteady } from "../../host/tls.ts";
+import type { Phase } from "../../host/ui.ts";
 import {
   daysUntil,
   hasAcme,

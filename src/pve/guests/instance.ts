@@ -6,7 +6,7 @@ import type { RunResult } from "../../host/run.ts";
 import { storageFailure } from "../../storage-tools/command.ts";
 import STOP_INSTANCE from "./stop-instance.sh" with { type: "text" };
 
-/** Stops a guest that Proxmox cannot stop, and returns whether it was running. For the owner's guests, see src/guests/failover/instances.ts. */
+/** Stops a guest that Proxmox cannot stop, and returns whether it was running. For the owner's guests, see src/failover/instances.ts. */
 export async function stopInstance(node: Host, guest: string): Promise<boolean> {
   const hadEffect = ({ stdout }: RunResult) => stdout.includes("stopped");
   const action = { verb: "stop", object: `guest ${guest}` } as const;

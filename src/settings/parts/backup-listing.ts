@@ -1,18 +1,18 @@
 /** Keeps each node's record of its backups current, without waking the disks that hold them every few minutes. */
 
+import { type ClusterFacts, readClusterFacts } from "../../cluster/guests/cluster-facts.ts";
+import { isSameSite } from "../../cluster/sites/sites.ts";
 import { clock } from "../../host/clock.ts";
 import type { Reader } from "../../host/host.ts";
-import { type ClusterFacts, readClusterFacts } from "../../model/guests/cluster-facts.ts";
-import type { Part } from "../../model/parts/part.ts";
-import { BACKUP_LISTINGS_STATE } from "../../model/records/backup-listings.ts";
-import { isTestVmid } from "../../model/records/scheduled-tests.ts";
-import { isSameSite } from "../../model/sites/sites.ts";
-import { chooseWithoutPoints } from "../../model/versions/backup-room.ts";
-import { readListing } from "../../model/versions/known-backups.ts";
+import type { Part } from "../../parts/part.ts";
 import { holdsBackups } from "../../pve/guests/backups.ts";
 import { readSetups } from "../../pve/guests/guest.ts";
 import { isAvailableOn, isShared, storageOf } from "../../pve/guests/storage.ts";
 import { jobsOf } from "../../pve/replication/jobs.ts";
+import { BACKUP_LISTINGS_STATE } from "../../state/records/backup-listings.ts";
+import { isTestVmid } from "../../state/records/scheduled-tests.ts";
+import { chooseWithoutPoints } from "../../versions/backup-room.ts";
+import { readListing } from "../../versions/known-backups.ts";
 
 const DAY_MS = 86_400_000;
 

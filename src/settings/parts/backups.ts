@@ -1,15 +1,15 @@
 /** Remembers where a backup job covers this node's guests, and reports those that have lost that by moving here. */
 
+import type { Cluster } from "../../cluster/cluster.ts";
+import { readClusterFacts } from "../../cluster/guests/cluster-facts.ts";
 import { formatGuests } from "../../format.ts";
-import type { Cluster } from "../../model/cluster.ts";
-import { readClusterFacts } from "../../model/guests/cluster-facts.ts";
-import type { Part } from "../../model/parts/part.ts";
-import { type BackupGap, covers, findBackupGaps } from "../../model/placement/backup-gaps.ts";
-import type { Problem } from "../../model/problem.ts";
-import { BACKUP_JOBS_STATE } from "../../model/records/backup-jobs.ts";
-import { readFailovers } from "../../model/records/failover-file.ts";
-import { isDisplaced } from "../../model/records/failovers.ts";
+import type { Part } from "../../parts/part.ts";
+import { type BackupGap, covers, findBackupGaps } from "../../placement/backup-gaps.ts";
 import { type BackupJob, readBackupJobs } from "../../pve/guests/backup-jobs.ts";
+import type { Problem } from "../../state/problem.ts";
+import { BACKUP_JOBS_STATE } from "../../state/records/backup-jobs.ts";
+import { readFailovers } from "../../state/records/failover-file.ts";
+import { isDisplaced } from "../../state/records/failovers.ts";
 import { lateBackups } from "./late-backups.ts";
 
 export const backupJobsPart: Part = {

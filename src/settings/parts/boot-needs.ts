@@ -1,9 +1,9 @@
-import { readNeeds } from "../../model/guests/read-needs.ts";
-import type { Part, PartStep } from "../../model/parts/part.ts";
-import { NEEDED_STATE, type RecordedNeed } from "../../model/records/no-quorum.ts";
-import { START_WITHOUT_QUORUM } from "../../model/settings/keys.ts";
+import { readNeeds } from "../../cluster/guests/read-needs.ts";
+import type { Part, PartStep } from "../../parts/part.ts";
 import { listRunning } from "../../pve/membership.ts";
 import { syncNode } from "../../pve/publish-address.ts";
+import { NEEDED_STATE, type RecordedNeed } from "../../state/records/no-quorum.ts";
+import { START_WITHOUT_QUORUM } from "../../state/settings/keys.ts";
 
 /** It also runs while the setting is off, because `doctor`, `failover` and `guest` warn about these guests. */
 export const needsPart: Part = {

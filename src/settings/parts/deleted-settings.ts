@@ -4,10 +4,10 @@
  */
 
 import { usableState } from "../../host/state-file.ts";
-import type { Part, PartStep } from "../../model/parts/part.ts";
-import type { Problem } from "../../model/problem.ts";
-import { DELETED_SETTINGS, SETTINGS_COPY, SETTINGS_STATE } from "../../model/records/settings.ts";
+import type { Part, PartStep } from "../../parts/part.ts";
 import { readPveFile } from "../../pve/files/pve-files.ts";
+import type { Problem } from "../../state/problem.ts";
+import { DELETED_SETTINGS, SETTINGS_COPY, SETTINGS_STATE } from "../../state/records/settings.ts";
 
 /** It must run before any part that stores a setting, and thereby creates the file again. */
 export const deletedSettingsPart: Part = {

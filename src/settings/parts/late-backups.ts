@@ -1,16 +1,16 @@
 /** Notices that one of the owner's backup jobs, on which a guest without a replica depends, makes no backups any more. */
 
 import { isRecent } from "../../ages.ts";
+import type { ClusterFacts } from "../../cluster/guests/cluster-facts.ts";
 import { formatGuests, utcTime } from "../../format.ts";
 import { clock } from "../../host/clock.ts";
 import type { Reader } from "../../host/host.ts";
 import { unix } from "../../host/unix-text.ts";
-import type { ClusterFacts } from "../../model/guests/cluster-facts.ts";
-import { covers } from "../../model/placement/backup-gaps.ts";
-import type { Problem } from "../../model/problem.ts";
+import { covers } from "../../placement/backup-gaps.ts";
 import type { BackupJob } from "../../pve/guests/backup-jobs.ts";
 import { jobsOf } from "../../pve/replication/jobs.ts";
 import { longestPauseMs } from "../../pve/replication/schedule.ts";
+import type { Problem } from "../../state/problem.ts";
 import { BACKUP_LOGS } from "./backup-listing.ts";
 
 /** One run may be missed, and the next may take most of a day. */

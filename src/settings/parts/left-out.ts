@@ -4,24 +4,24 @@
  */
 
 import { isRecent } from "../../ages.ts";
+import { readClusterFacts } from "../../cluster/guests/cluster-facts.ts";
 import { clock } from "../../host/clock.ts";
 import type { Reader } from "../../host/host.ts";
-import { readClusterFacts } from "../../model/guests/cluster-facts.ts";
-import type { Part, PartStep } from "../../model/parts/part.ts";
-import { devicesOf, directoriesOf } from "../../model/placement/left-out.ts";
-import { measureDirectories } from "../../model/protection-plan/measure.ts";
-import { readAdjustments } from "../../model/records/adjustments.ts";
+import type { Part, PartStep } from "../../parts/part.ts";
+import { devicesOf, directoriesOf } from "../../placement/left-out.ts";
+import { nextSettings, volumesOf } from "../../pve/guests/config.ts";
+import type { GuestSetup } from "../../pve/guests/guest.ts";
+import { keyIs, needOf } from "../../pve/traits/config-keys.ts";
+import { measureDirectories } from "../../replica-plan/measure.ts";
+import { readAdjustments } from "../../state/records/adjustments.ts";
 import {
   type HostData,
   LEFT_OUT_STATE,
   type LeftOutRecords,
   NOTHING_LEFT_OUT,
   unlessEmpty,
-} from "../../model/records/left-out.ts";
-import { AUTO_REPLICATE, BACKUP_COPIES } from "../../model/settings/keys.ts";
-import { nextSettings, volumesOf } from "../../pve/guests/config.ts";
-import type { GuestSetup } from "../../pve/guests/guest.ts";
-import { keyIs, needOf } from "../../pve/traits/config-keys.ts";
+} from "../../state/records/left-out.ts";
+import { AUTO_REPLICATE, BACKUP_COPIES } from "../../state/settings/keys.ts";
 
 /** Measuring a directory wakes its disk. */
 const MEASURED_MS = 7 * 86_400_000;

@@ -4,28 +4,28 @@
  * measures when it finds itself behind another router. The QDevice host cannot do that, and is measured once a day.
  */
 
+import { QDEVICE } from "../../cluster/detect-sites.ts";
+import { readEvidence, showsOneSite } from "../../cluster/sites/evidence.ts";
+import { siteOf } from "../../cluster/sites/sites.ts";
 import { listed } from "../../format.ts";
 import { clock } from "../../host/clock.ts";
 import { readHomeLan } from "../../host/network.ts";
-import { QDEVICE } from "../../model/detect-sites.ts";
-import type { Part, PartContext, PartPlan } from "../../model/parts/part.ts";
-import type { Problem } from "../../model/problem.ts";
-import { updateUplinks } from "../../model/records/bandwidth.ts";
+import type { Part, PartContext, PartPlan } from "../../parts/part.ts";
+import { linkAddress, parseCorosyncConf, qdeviceAddress } from "../../pve/corosync/conf.ts";
+import { MASTER_CONF } from "../../pve/corosync/files.ts";
+import { readPveFile } from "../../pve/files/pve-files.ts";
+import { readMembers } from "../../pve/membership.ts";
+import type { Problem } from "../../state/problem.ts";
+import { updateUplinks } from "../../state/records/bandwidth.ts";
 import {
   LOCATION_STATE,
   type Neighbour,
   QDEVICE_MOVED,
   SITE_CHANGED,
   type Sighting,
-} from "../../model/records/location.ts";
-import { QDEVICE_SITE, SITE } from "../../model/settings/keys.ts";
-import { readEvidence, showsOneSite } from "../../model/sites/evidence.ts";
-import { siteOf } from "../../model/sites/sites.ts";
-import { withoutSamples } from "../../model/uplinks.ts";
-import { linkAddress, parseCorosyncConf, qdeviceAddress } from "../../pve/corosync/conf.ts";
-import { MASTER_CONF } from "../../pve/corosync/files.ts";
-import { readPveFile } from "../../pve/files/pve-files.ts";
-import { readMembers } from "../../pve/membership.ts";
+} from "../../state/records/location.ts";
+import { QDEVICE_SITE, SITE } from "../../state/settings/keys.ts";
+import { withoutSamples } from "../../state/uplinks.ts";
 import { resolverProblems } from "./resolvers.ts";
 
 export const locationPart: Part = {

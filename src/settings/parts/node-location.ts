@@ -1,8 +1,5 @@
-/** Keeps the record of this node's location current, and reports every node that has left its own (src/model/sites/moved.ts). */
+/** Keeps the record of this node's location current, and reports every node that has left its own (src/cluster/sites/moved.ts). */
 
-import { readHomeLan } from "../../host/network.ts";
-import type { Part, PartContext } from "../../model/parts/part.ts";
-import type { NodeLocation } from "../../model/records/node-locations.ts";
 import {
   accept,
   hasMoved,
@@ -11,7 +8,10 @@ import {
   readEntries,
   readLocation,
   storeLocation,
-} from "../../model/sites/moved.ts";
+} from "../../cluster/sites/moved.ts";
+import { readHomeLan } from "../../host/network.ts";
+import type { Part, PartContext } from "../../parts/part.ts";
+import type { NodeLocation } from "../../state/records/node-locations.ts";
 
 export const nodeLocationPart: Part = {
   id: "node-location",

@@ -1,10 +1,10 @@
 /** Notices that this node has been removed. The monitor cannot, because it does not log in to the other nodes. */
 
+import { WEB_PORT } from "../../cluster/inspection/inspect.ts";
+import { parseRemovedNode, REMOVED_PROBES, shutOutProblem } from "../../cluster/removed-node.ts";
 import { gather } from "../../host/gather.ts";
 import type { Host } from "../../host/host.ts";
-import { WEB_PORT } from "../../model/inspection/inspect.ts";
-import type { Part } from "../../model/parts/part.ts";
-import { parseRemovedNode, REMOVED_PROBES, shutOutProblem } from "../../model/removed-node.ts";
+import type { Part } from "../../parts/part.ts";
 import { linkAddress } from "../../pve/corosync/conf.ts";
 import { readNodeList } from "../../pve/corosync/files.ts";
 import { readMembers } from "../../pve/membership.ts";

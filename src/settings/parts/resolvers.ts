@@ -7,7 +7,7 @@ import type { Host } from "../../host/host.ts";
 import type { HomeLan } from "../../host/lan-fallback-file.ts";
 import { parseResolvers, readLans, resolveName } from "../../host/network.ts";
 import { contains, inTailnetRange, isPrivate } from "../../ip.ts";
-import type { Problem } from "../../model/problem.ts";
+import type { Problem } from "../../state/problem.ts";
 
 /** Every node gets its Tailscale packages from there. */
 const NEEDED_NAME = "pkgs.tailscale.com";

@@ -3,15 +3,15 @@
 import { clock } from "../../host/clock.ts";
 import type { Reader } from "../../host/host.ts";
 import { unix } from "../../host/unix-text.ts";
-import type { Part, PartStep } from "../../model/parts/part.ts";
-import { type GuestPower, RUNNING_STATE } from "../../model/records/running.ts";
-import { AUTO_REPLICATE, BACKUP_COPIES, TEST_FAILOVER } from "../../model/settings/keys.ts";
-import { onlineNodes } from "../../model/splits/online.ts";
-import { isClone } from "../../model/versions/clone-config.ts";
+import type { Part, PartStep } from "../../parts/part.ts";
 import { isSet } from "../../pve/guests/config.ts";
 import { type GuestSetup, isMeantToRun } from "../../pve/guests/guest.ts";
 import { listRunning } from "../../pve/membership.ts";
 import { syncNode } from "../../pve/publish-address.ts";
+import { onlineNodes } from "../../quorum/splits/online.ts";
+import { type GuestPower, RUNNING_STATE } from "../../state/records/running.ts";
+import { AUTO_REPLICATE, BACKUP_COPIES, TEST_FAILOVER } from "../../state/settings/keys.ts";
+import { isClone } from "../../versions/clone-config.ts";
 
 export const runningPart: Part = {
   id: "running-guests",

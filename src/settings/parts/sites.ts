@@ -1,20 +1,20 @@
 /** Keeps the stored sites complete: it detects those that are missing, and forgets those of hosts that are gone. */
 
+import type { Cluster } from "../../cluster/cluster.ts";
+import { detectSites, QDEVICE } from "../../cluster/detect-sites.ts";
+import { formatLayout, majorityWarnings, regroupingNotes } from "../../cluster/sites/layout.ts";
+import { assertNoNodeName } from "../../cluster/sites/names.ts";
+import { type Sites, sitesOf } from "../../cluster/sites/sites.ts";
 import type { Reader } from "../../host/host.ts";
-import type { Cluster } from "../../model/cluster.ts";
-import { detectSites, QDEVICE } from "../../model/detect-sites.ts";
-import type { Part, PartContext, PartStep } from "../../model/parts/part.ts";
-import { countAttempt, type Retries, readAttempts } from "../../model/parts/runner.ts";
-import { QDEVICE_RECORD } from "../../model/records/qdevice.ts";
-import { SITE_DETECTION_STATE } from "../../model/records/settings.ts";
-import { QDEVICE_SITE, SITE } from "../../model/settings/keys.ts";
-import { forNode, type Setting, type Settings, writeSettings } from "../../model/settings/settings.ts";
-import { formatLayout, majorityWarnings, regroupingNotes } from "../../model/sites/layout.ts";
-import { assertNoNodeName } from "../../model/sites/names.ts";
-import { type Sites, sitesOf } from "../../model/sites/sites.ts";
+import type { Part, PartContext, PartStep } from "../../parts/part.ts";
+import { countAttempt, type Retries, readAttempts } from "../../parts/runner.ts";
 import { MASTER_CONF } from "../../pve/corosync/files.ts";
 import { readPveFile } from "../../pve/files/pve-files.ts";
 import { readMembers } from "../../pve/membership.ts";
+import { QDEVICE_RECORD } from "../../state/records/qdevice.ts";
+import { SITE_DETECTION_STATE } from "../../state/records/settings.ts";
+import { QDEVICE_SITE, SITE } from "../../state/settings/keys.ts";
+import { forNode, type Setting, type Settings, writeSettings } from "../../state/settings/settings.ts";
 
 export const sitesPart: Part = {
   id: "sites",

@@ -1,17 +1,17 @@
 /** Keeps the copies of the hookscripts and snippets of this node's guests current, however a guest has come here. */
 
-import { gather } from "../../host/gather.ts";
-import type { Reader } from "../../host/host.ts";
-import type { Part, PartStep } from "../../model/parts/part.ts";
 import {
   hasSnippetTimer,
   planSnippets,
   removeSnippetTimer,
   replicaTargets,
   transfersOf,
-} from "../../model/replicas/snippets.ts";
-import { findMove } from "../../model/sites/moved.ts";
-import { onlineNode } from "../../model/splits/online.ts";
+} from "../../cluster/replicas/snippets.ts";
+import { findMove } from "../../cluster/sites/moved.ts";
+import { gather } from "../../host/gather.ts";
+import type { Reader } from "../../host/host.ts";
+import type { Part, PartStep } from "../../parts/part.ts";
+import { onlineNode } from "../../quorum/splits/online.ts";
 
 /** A file that cannot be copied is not a problem of this part, because `doctor` reports what a replica lacks. */
 export const snippetsPart: Part = {

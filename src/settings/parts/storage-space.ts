@@ -1,18 +1,18 @@
 /** Reports the directories and shares that are filling up. ZFS and LVM-thin have checks of their own. */
 
+import type { Cluster } from "../../cluster/cluster.ts";
 import { formatGuests } from "../../format.ts";
 import { usableState } from "../../host/state-file.ts";
-import type { Cluster } from "../../model/cluster.ts";
-import type { Part } from "../../model/parts/part.ts";
-import type { Problem } from "../../model/problem.ts";
-import { APPLIED_STATE } from "../../model/records/applied.ts";
-import { BACKUP_COPIES_STATE, COPIES_STORAGE } from "../../model/records/backup-copies.ts";
-import { type Capacity, fillOf, percentOf } from "../../model/space/limits.ts";
+import type { Part } from "../../parts/part.ts";
 import type { Section } from "../../pve/files/section-file.ts";
 import { readSetups } from "../../pve/guests/guest.ts";
 import { isAvailableOn, isShared } from "../../pve/guests/storage.ts";
 import { readStorageUsage } from "../../pve/storage-usage.ts";
 import { hasTrait } from "../../pve/traits/storage-types.ts";
+import { type Capacity, fillOf, percentOf } from "../../space/limits.ts";
+import type { Problem } from "../../state/problem.ts";
+import { APPLIED_STATE } from "../../state/records/applied.ts";
+import { BACKUP_COPIES_STATE, COPIES_STORAGE } from "../../state/records/backup-copies.ts";
 
 const ID = "storage-space";
 

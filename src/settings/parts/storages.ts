@@ -1,15 +1,15 @@
 /** Keeps each node's record of the storages' servers current. */
 
+import { readClusterFacts } from "../../cluster/guests/cluster-facts.ts";
+import { serverSetting } from "../../cluster/storages/locate.ts";
+import { observe } from "../../cluster/storages/observe.ts";
 import { UserError } from "../../errors.ts";
 import { clock } from "../../host/clock.ts";
-import { readClusterFacts } from "../../model/guests/cluster-facts.ts";
-import type { Part } from "../../model/parts/part.ts";
-import { STORAGES_STATE } from "../../model/records/storages.ts";
-import { STORAGE_SERVER } from "../../model/settings/keys.ts";
-import { serverSetting } from "../../model/storages/locate.ts";
-import { observe } from "../../model/storages/observe.ts";
+import type { Part } from "../../parts/part.ts";
 import { isShared } from "../../pve/guests/storage.ts";
 import { sameName } from "../../pve/types.ts";
+import { STORAGES_STATE } from "../../state/records/storages.ts";
+import { STORAGE_SERVER } from "../../state/settings/keys.ts";
 
 /** Known servers are probed again during the first minutes of each hour, which needs no record of the last time. */
 const [HOUR_MS, DUE_MS] = [3_600_000, 7 * 60_000];

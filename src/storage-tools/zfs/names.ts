@@ -1,5 +1,5 @@
 /**
- * The names of snapshots. src/model/registry/zfs.ts says what each of ours is for. Proxmox builds on any snapshot whose
+ * The names of snapshots. src/state/registry/zfs.ts says what each of ours is for. Proxmox builds on any snapshot whose
  * name begins with `__replicate_`, but a job deletes only those with its own ID (docs/dev/facts/zfs.md#what-proxmox-can-build-on).
  */
 

@@ -1,5 +1,5 @@
 import { afterAll, beforeAll, describe, expect, test } from "bun:test";
-import { applyLayout, isIntact, removeLayout } from "../../../src/guests/network/kernel/apply.ts";
+import { applyLayout, isIntact, removeLayout } from "../../../src/guest-network/kernel/apply.ts";
 import {
   apply,
   applyAll,

@@ -1,5 +1,5 @@
 import { beforeAll, expect, test } from "bun:test";
-import { forgetConnections } from "../../../src/guests/network/kernel/connections.ts";
+import { forgetConnections } from "../../../src/guest-network/kernel/connections.ts";
 import {
   apply,
   applyAll,

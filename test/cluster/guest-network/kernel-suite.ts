@@ -1,7 +1,7 @@
 /** What the tests share that apply the layouts to real kernels. They need root, but no lab. */
 
 import { afterAll, beforeAll, expect, test } from "bun:test";
-import { applyLayout, removeLayout } from "../../../src/guests/network/kernel/apply.ts";
+import { applyLayout, removeLayout } from "../../../src/guest-network/kernel/apply.ts";
 import type { Argv } from "../../../src/host/host.ts";
 import { describeLab } from "../../lab-only.ts";
 import type { Daemon, Machine, Node } from "./machine.ts";

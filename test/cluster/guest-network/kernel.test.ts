@@ -1,6 +1,6 @@
 import { expect, test } from "bun:test";
-import { applyLayout, isIntact } from "../../../src/guests/network/kernel/apply.ts";
-import { forgetConnections } from "../../../src/guests/network/kernel/connections.ts";
+import { applyLayout, isIntact } from "../../../src/guest-network/kernel/apply.ts";
+import { forgetConnections } from "../../../src/guest-network/kernel/connections.ts";
 import { waitFor } from "../../../src/host/run.ts";
 import {
   apply,

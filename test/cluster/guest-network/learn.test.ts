@@ -1,8 +1,8 @@
 import { afterAll, beforeAll, expect, test } from "bun:test";
-import { learnCards, withLearned } from "../../../src/guests/network/addresses.ts";
-import { discoverOn, parseGivenLan } from "../../../src/guests/network/lans.ts";
-import { stopListening } from "../../../src/guests/network/learn/listener.ts";
-import { NETWORK_STATE, type NetworkTable } from "../../../src/model/records/network.ts";
+import { learnCards, withLearned } from "../../../src/guest-network/addresses.ts";
+import { discoverOn, parseGivenLan } from "../../../src/guest-network/lans.ts";
+import { stopListening } from "../../../src/guest-network/learn/listener.ts";
+import { NETWORK_STATE, type NetworkTable } from "../../../src/state/records/network.ts";
 import { describeLab } from "../../lab-only.ts";
 import {
   addBridge,

@@ -4,12 +4,12 @@
  */
 
 import { afterAll, beforeAll, expect, test } from "bun:test";
-import { announceGateway } from "../../../src/guests/network/announce.ts";
-import { deriveLayout } from "../../../src/guests/network/derive-layout.ts";
-import { applyLayout } from "../../../src/guests/network/kernel/apply.ts";
-import { discoverOn, parseGivenLan } from "../../../src/guests/network/lans.ts";
-import { isolatedBridge, type Lan, type NetworkTable } from "../../../src/model/records/network.ts";
+import { announceGateway } from "../../../src/guest-network/announce.ts";
+import { deriveLayout } from "../../../src/guest-network/derive-layout.ts";
+import { applyLayout } from "../../../src/guest-network/kernel/apply.ts";
+import { discoverOn, parseGivenLan } from "../../../src/guest-network/lans.ts";
 import { parseGuestConfig } from "../../../src/pve/guests/config.ts";
+import { isolatedBridge, type Lan, type NetworkTable } from "../../../src/state/records/network.ts";
 import { describeLab } from "../../lab-only.ts";
 import { get } from "./kernel-suite.ts";
 import type { Machine, Node } from "./machine.ts";

@@ -1,5 +1,5 @@
 import { beforeAll, expect, test } from "bun:test";
-import { applyLayout, isIntact } from "../../../src/guests/network/kernel/apply.ts";
+import { applyLayout, isIntact } from "../../../src/guest-network/kernel/apply.ts";
 import { waitFor } from "../../../src/host/run.ts";
 import {
   apply,

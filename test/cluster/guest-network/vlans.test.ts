@@ -1,5 +1,5 @@
 import { beforeAll, describe, expect, test } from "bun:test";
-import { applyLayout } from "../../../src/guests/network/kernel/apply.ts";
+import { applyLayout } from "../../../src/guest-network/kernel/apply.ts";
 import {
   apply,
   applyAll,

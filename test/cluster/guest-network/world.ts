@@ -4,8 +4,8 @@
  * pve3 is rented, and has a neighbour in its public subnet.
  */
 
-import type { Layout, OffsiteGuest } from "../../../src/guests/network/layout.ts";
-import type { Lan } from "../../../src/model/records/network.ts";
+import type { Layout, OffsiteGuest } from "../../../src/guest-network/layout.ts";
+import type { Lan } from "../../../src/state/records/network.ts";
 import { asNode, type Daemon, type Machine, type Node, startMachine } from "./machine.ts";
 
 export const [PVE1, PVE2, PVE3, LAPTOP] = ["100.64.0.1", "100.64.0.2", "100.64.0.3", "100.64.0.9"];

@@ -2,7 +2,7 @@
 
 import { join } from "node:path";
 import { projectDir } from "../../../lab/paths.ts";
-import { LEFT_OUT_STATE } from "../../../src/model/records/left-out.ts";
+import { LEFT_OUT_STATE } from "../../../src/state/records/left-out.ts";
 import { runAdvice } from "../../sim/advice.ts";
 import { dashboardOn, GUESTS, homeWith, household } from "../../unit/health/figures/stories.ts";
 import { openBrowser } from "./browser.ts";

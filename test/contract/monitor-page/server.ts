@@ -1,11 +1,11 @@
-import { listen } from "../../../src/health/monitor/server.ts";
+import { listen } from "../../../src/monitor/server.ts";
 import {
   type ClusterView,
   clusterView,
   type HistoryView,
   historyView,
   type Span,
-} from "../../../src/health/monitor/view.ts";
+} from "../../../src/monitor/view.ts";
 
 /** What the page is told; a test changes it under way. */
 export interface Told {

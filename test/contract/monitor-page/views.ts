@@ -1,7 +1,7 @@
-import type { ClusterView, HistoryView, Span } from "../../../src/health/monitor/view.ts";
-import { spareSentence } from "../../../src/model/votes.ts";
+import { spareSentence } from "../../../src/cluster/votes.ts";
+import type { ClusterView, HistoryView, Span } from "../../../src/monitor/view.ts";
 
-/** Answers of a monitor as its schemas (src/health/monitor/view.ts) have them, for tests of the page alone. */
+/** Answers of a monitor as its schemas (src/monitor/view.ts) have them, for tests of the page alone. */
 
 /** 2026-12-17 21:04 UTC */
 export const NOW = 1_797_541_440;

@@ -1,4 +1,4 @@
-import { START_TAG, START_UNIT, WAIT_TAG } from "../../../src/model/records/no-quorum.ts";
+import { START_TAG, START_UNIT, WAIT_TAG } from "../../../src/state/records/no-quorum.ts";
 import { isManaged } from "../programs/guests.ts";
 import { fitsModule } from "../programs/no-quorum.ts";
 import { bootState } from "../programs/pve-guests.ts";

@@ -1,4 +1,4 @@
-import { START_TAG, WAIT_TAG } from "../../../src/model/records/no-quorum.ts";
+import { START_TAG, WAIT_TAG } from "../../../src/state/records/no-quorum.ts";
 import { setStartMode } from "../isolated-boot.ts";
 import { setOption } from "../programs/guests.ts";
 import { setModuleFit } from "../programs/no-quorum.ts";

@@ -1,24 +1,24 @@
+import { findNodeOrSite } from "../../../src/cluster/sites/arguments.ts";
 import { UserError } from "../../../src/errors.ts";
-import { dismissSetAside, putBackSetAside } from "../../../src/guests/after-split/set-aside-changes.ts";
-import { failBack } from "../../../src/guests/failback/failback.ts";
-import { failOver } from "../../../src/guests/failover/failover.ts";
-import { planMigrations } from "../../../src/guests/migrate/migrate.ts";
-import { findMigrations } from "../../../src/guests/migrate/plan.ts";
-import { powerGuests } from "../../../src/guests/no-quorum/power.ts";
-import {
-  removeReplicas,
-  replicateAutomatically,
-  replicateGuests,
-} from "../../../src/guests/replication/replicate.ts";
-import { testFailovers } from "../../../src/guests/test-failover/test-failover.ts";
-import { deleteSavedData, showSavedData } from "../../../src/guests/unreplicated/saved-data.ts";
+import { dismissSetAside, putBackSetAside } from "../../../src/failover/after-split/set-aside-changes.ts";
+import { failBack } from "../../../src/failover/failback/failback.ts";
+import { failOver } from "../../../src/failover/failover.ts";
+import { testFailovers } from "../../../src/failover/test-failover/test-failover.ts";
+import { deleteSavedData, showSavedData } from "../../../src/failover/unreplicated/saved-data.ts";
 import { diagnoseCluster, repairCluster } from "../../../src/health/doctor.ts";
 import { applySteps } from "../../../src/host/step.ts";
 import { leaveCluster } from "../../../src/membership/leave/leave.ts";
 import { setPlannedAbsence } from "../../../src/membership/planned-absence.ts";
 import { recoverCluster } from "../../../src/membership/recover/recover.ts";
 import { removeFromCluster } from "../../../src/membership/remove/remove.ts";
-import { findNodeOrSite } from "../../../src/model/sites/arguments.ts";
+import { planMigrations } from "../../../src/migrate/migrate.ts";
+import { findMigrations } from "../../../src/migrate/plan.ts";
+import {
+  removeReplicas,
+  replicateAutomatically,
+  replicateGuests,
+} from "../../../src/replication/replicate.ts";
+import { powerGuests } from "../../../src/start-guests/power.ts";
 import { upgradeCluster } from "../../../src/upgrade/upgrade.ts";
 import { upWork } from "../../unit/membership/up/simulated.ts";
 import { offerKernel } from "../programs/upgrade.ts";

@@ -1,4 +1,4 @@
-import type { StartMode } from "../../../src/model/settings/keys.ts";
+import type { StartMode } from "../../../src/state/settings/keys.ts";
 
 /*
  * Random histories of a cluster: failures (failures.ts), what the owner does with Proxmox's own tools (by-hand.ts), and

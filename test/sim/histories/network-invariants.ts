@@ -1,4 +1,4 @@
-import { GRACE_MS } from "../../../src/guests/network/watch.ts";
+import { GRACE_MS } from "../../../src/guest-network/watch.ts";
 import { macOf } from "../cards.ts";
 import { advertisersOf, proxiesOf } from "../guest-network.ts";
 import { routesOf } from "../programs/routes.ts";

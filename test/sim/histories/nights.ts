@@ -1,5 +1,5 @@
 import { basename } from "node:path/posix";
-import { COPIES_STORAGE } from "../../../src/model/records/backup-copies.ts";
+import { COPIES_STORAGE } from "../../../src/state/records/backup-copies.ts";
 import { type ArchiveFile, archivesOn } from "../archives.ts";
 import { untilIdle } from "../days.ts";
 import { storeSettings } from "../isolated-boot.ts";

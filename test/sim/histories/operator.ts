@@ -1,5 +1,5 @@
 import { UserError } from "../../../src/errors.ts";
-import { PLANNED_ABSENCE_FILE } from "../../../src/model/records/planned-absence.ts";
+import { PLANNED_ABSENCE_FILE } from "../../../src/state/records/planned-absence.ts";
 import type { Work } from "../simulator.ts";
 import type { SimNode } from "../world.ts";
 import { type Invocation, workOf } from "./commands.ts";

@@ -1,7 +1,7 @@
-import { readPauses } from "../../../src/model/activity/pauses.ts";
-import { CONFLICTS_STATE } from "../../../src/model/records/conflicts.ts";
-import { QUEUE_FILE } from "../../../src/model/records/initial-syncs.ts";
+import { readPauses } from "../../../src/activity/pauses.ts";
 import { isOn, parseSections, setting } from "../../../src/pve/files/section-file.ts";
+import { CONFLICTS_STATE } from "../../../src/state/records/conflicts.ts";
+import { QUEUE_FILE } from "../../../src/state/records/initial-syncs.ts";
 import { HA_RESOURCES } from "../programs/ha.ts";
 import { allJobsOf } from "../programs/replication.ts";
 import type { Simulator } from "../simulator.ts";

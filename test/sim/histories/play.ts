@@ -1,8 +1,8 @@
 import { diagnoseCluster, isSerious } from "../../../src/health/doctor.ts";
 import type { Finding } from "../../../src/health/finding.ts";
-import { LEAVE_STATE } from "../../../src/model/records/leave.ts";
-import { SET_ASIDE_STATE } from "../../../src/model/records/set-aside.ts";
 import { HA_NOTE } from "../../../src/pve/ha/disarm.ts";
+import { LEAVE_STATE } from "../../../src/state/records/leave.ts";
+import { SET_ASIDE_STATE } from "../../../src/state/records/set-aside.ts";
 import { isFencing } from "../programs/ha.ts";
 import { simulate } from "../simulator.ts";
 import { COROSYNC_MASK, type SimNode } from "../world.ts";

@@ -1,11 +1,11 @@
 import { basename } from "node:path/posix";
-import { restore } from "../../../src/guests/restore/restore.ts";
 import { formatState } from "../../../src/host/state-file.ts";
-import { SETTINGS_STATE } from "../../../src/model/records/settings.ts";
-import { readOpenSwitches } from "../../../src/model/records/switches.ts";
-import { readAllVersions, readVersions } from "../../../src/model/versions/list.ts";
-import type { Version } from "../../../src/model/versions/version.ts";
+import { restore } from "../../../src/restore/restore.ts";
+import { SETTINGS_STATE } from "../../../src/state/records/settings.ts";
+import { readOpenSwitches } from "../../../src/state/records/switches.ts";
 import { isThin } from "../../../src/storage-tools/volume-names.ts";
+import { readAllVersions, readVersions } from "../../../src/versions/list.ts";
+import type { Version } from "../../../src/versions/version.ts";
 import { findArchive } from "../archives.ts";
 import type { Simulator, Work } from "../simulator.ts";
 import { GROUP } from "../thin-pools.ts";

@@ -1,4 +1,4 @@
-import { PLANNED_ABSENCE_STATE } from "../../../src/model/records/planned-absence.ts";
+import { PLANNED_ABSENCE_STATE } from "../../../src/state/records/planned-absence.ts";
 import { Routine } from "../days.ts";
 import { backUp, backupsOf } from "../programs/backups.ts";
 import { allJobsOf } from "../programs/replication.ts";

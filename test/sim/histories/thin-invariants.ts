@@ -1,5 +1,5 @@
 import { basename, dirname } from "node:path/posix";
-import { fieldsOf, parseVersionName, versionsIn } from "../../../src/model/disks/thin/layout.ts";
+import { fieldsOf, parseVersionName, versionsIn } from "../../../src/storage/thin/layout.ts";
 import { pausedGuests } from "../programs/guests.ts";
 import { allJobsOf } from "../programs/replication.ts";
 import type { Simulator } from "../simulator.ts";

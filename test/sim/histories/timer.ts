@@ -1,5 +1,5 @@
-import type { Applied } from "../../../src/model/records/applied.ts";
 import { applySettings } from "../../../src/settings/apply.ts";
+import type { Applied } from "../../../src/state/records/applied.ts";
 import type { Simulator } from "../simulator.ts";
 import type { SimNode } from "../world.ts";
 

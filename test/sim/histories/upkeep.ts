@@ -1,4 +1,4 @@
-import { TEST_UNIT } from "../../../src/model/records/scheduled-tests.ts";
+import { TEST_UNIT } from "../../../src/state/records/scheduled-tests.ts";
 import { Database } from "../database.ts";
 import { authorize } from "../programs/join.ts";
 import { ignoreExit, isLocked, jobsOf } from "../programs/replication.ts";

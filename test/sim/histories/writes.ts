@@ -1,8 +1,8 @@
 import { basename } from "node:path";
 import { parseState } from "../../../src/host/state-file.ts";
-import { ADJUSTMENTS_STATE } from "../../../src/model/records/adjustments.ts";
-import { failoversIn } from "../../../src/model/records/failover-file.ts";
-import { FAILOVERS_FILE } from "../../../src/model/records/failover-format.ts";
+import { ADJUSTMENTS_STATE } from "../../../src/state/records/adjustments.ts";
+import { failoversIn } from "../../../src/state/records/failover-file.ts";
+import { FAILOVERS_FILE } from "../../../src/state/records/failover-format.ts";
 import type { Database } from "../database.ts";
 import type { Simulator } from "../simulator.ts";
 import { GROUP } from "../thin-pools.ts";

@@ -1,5 +1,5 @@
 import { dirname } from "node:path/posix";
-import { ARCHIVES_PATH, COPIES_PATH } from "../../../src/model/records/backup-copies.ts";
+import { ARCHIVES_PATH, COPIES_PATH } from "../../../src/state/records/backup-copies.ts";
 import type { ArchiveFile } from "../archives.ts";
 import {
   fileSystemOf,

@@ -1,7 +1,7 @@
 import { basename } from "node:path/posix";
-import { ARCHIVES_PATH } from "../../../src/model/records/backup-copies.ts";
 import { isOn, listOf, parseSections, type Section, setting } from "../../../src/pve/files/section-file.ts";
 import { nextRunMs } from "../../../src/pve/replication/schedule.ts";
+import { ARCHIVES_PATH } from "../../../src/state/records/backup-copies.ts";
 import { type ArchiveFile, archivesOn, findArchive, folderOn, pathOf } from "../archives.ts";
 import { fileSystemOf, readLarge, removeLarge, writeLarge } from "../large-files.ts";
 import { sectionOf } from "../storage-config.ts";

@@ -1,6 +1,6 @@
 import { Exit, type Program } from "../world.ts";
 
-/* src/guests/restore/archive-files.sh. The simulated disks have no files, so an archive has the disk's blocks. */
+/* src/restore/archive-files.sh. The simulated disks have no files, so an archive has the disk's blocks. */
 
 export const programs: Record<string, Program> = {
   "archive-files.sh"({ node, args: [prefix, since, , device = "", folder = ""] }) {

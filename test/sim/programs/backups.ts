@@ -1,4 +1,4 @@
-import { COPIES_STORAGE } from "../../../src/model/records/backup-copies.ts";
+import { COPIES_STORAGE } from "../../../src/state/records/backup-copies.ts";
 import { findArchive, type SimBackup } from "../archives.ts";
 import { portsFor } from "../cards.ts";
 import type { Simulator } from "../simulator.ts";

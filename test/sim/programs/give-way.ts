@@ -1,9 +1,9 @@
-import { HOLDS_STATE } from "../../../src/model/records/holds.ts";
-import { QUEUE_FILE } from "../../../src/model/records/initial-syncs.ts";
-import { COMPARE_UNIT, GIVE_WAY_SCRIPT, PROTECT_UNIT } from "../../../src/model/records/protection.ts";
 import { setting } from "../../../src/pve/files/section-file.ts";
 import { allVolumesOf, parseGuestConfig } from "../../../src/pve/guests/config.ts";
 import { volumeName } from "../../../src/pve/guests/storage.ts";
+import { COMPARE_UNIT, GIVE_WAY_SCRIPT, PROTECT_UNIT } from "../../../src/state/records/hold-units.ts";
+import { HOLDS_STATE } from "../../../src/state/records/holds.ts";
+import { QUEUE_FILE } from "../../../src/state/records/initial-syncs.ts";
 import type { SimNode, Snapshot, Volume } from "../world.ts";
 import { ignoreExit, jobsOf } from "./replication.ts";
 import { isActive, startUnit } from "./systemd.ts";
@@ -11,7 +11,7 @@ import { destroySnapshot, POOL, promote, takeSnapshot } from "./zfs.ts";
 import { breakSlowStreams } from "./zfs-streams.ts";
 
 /*
- * What src/model/protection/give-way.pl does. A stream keeps no simulated volume busy, and a task that is interrupted puts nothing
+ * What src/holds/give-way.pl does. A stream keeps no simulated volume busy, and a task that is interrupted puts nothing
  * back. The script itself is tested in test/unit/pve/zfs.
  */
 

@@ -2,7 +2,7 @@ import { FILE_SYSTEMS } from "../../../src/host/free-space.ts";
 import { fileSystemOf } from "../large-files.ts";
 import { Exit, type Program, type SimNode } from "../world.ts";
 
-/* The probes of src/model/inspection/host-condition.ts that need more than a file. */
+/* The probes of src/cluster/inspection/host-condition.ts that need more than a file. */
 
 /** If a test writes this file, it is the certificate that pveproxy has loaded. */
 export const LOADED_CERTIFICATE = "/sim/loaded-certificate";

@@ -1,4 +1,4 @@
-import { resolveIn } from "../../../src/model/hosts-file.ts";
+import { resolveIn } from "../../../src/cluster/hosts-file.ts";
 import { Exit, type Program, type SimNode } from "../world.ts";
 
 /* A standalone host can change its name. `SimNode.name` is the kernel's, and pmxcfs keeps the one that it started with. */

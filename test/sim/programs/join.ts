@@ -1,4 +1,4 @@
-import { resolveIn } from "../../../src/model/hosts-file.ts";
+import { resolveIn } from "../../../src/cluster/hosts-file.ts";
 import { Database, MASTER_CONF } from "../database.ts";
 import { type Call, Exit, type Program, type SimNode, type World } from "../world.ts";
 import { bootState } from "./pve-guests.ts";

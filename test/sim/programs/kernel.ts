@@ -1,7 +1,7 @@
 import type { Program, SimNode } from "../world.ts";
 import { devicesOnLan } from "./lans.ts";
 
-/* The devices, routes and firewall tables that src/guests/network/kernel sets up. No packet travels through them. */
+/* The devices, routes and firewall tables that src/guest-network/kernel sets up. No packet travels through them. */
 
 interface Link {
   readonly ifname: string;

@@ -1,7 +1,7 @@
 import { dirname } from "node:path/posix";
+import { resolveIn } from "../../../src/cluster/hosts-file.ts";
 import type { RunResult } from "../../../src/host/run.ts";
 import { parseSettingsFile, totemTimers } from "../../../src/links/forecast/timers.ts";
-import { resolveIn } from "../../../src/model/hosts-file.ts";
 import { firstLink, parseCorosyncConf, parseSections } from "../../../src/pve/corosync/conf.ts";
 import { LOCAL_CONF, MASTER_CONF } from "../../../src/pve/corosync/files.ts";
 import type { Call, Program, SimNode, World } from "../world.ts";

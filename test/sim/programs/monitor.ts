@@ -4,7 +4,7 @@ import { isActive } from "./systemd.ts";
 
 /*
  * The monitor's two services only keep running here, because they read real files and sockets. Their decisions are
- * played in ../monitors.ts, and second by second in test/unit/health/monitor/monitors.ts.
+ * played in ../monitors.ts, and second by second in test/unit/monitor/monitors.ts.
  */
 
 const keepRunning = () => new Promise<string>(() => undefined);

@@ -1,4 +1,4 @@
-import { MODULE_DIR } from "../../../src/model/no-quorum/module.ts";
+import { MODULE_DIR } from "../../../src/quorum/no-quorum/module.ts";
 import { type Call, Exit, type Program, type SimNode } from "../world.ts";
 import { beginStart, configOn, recordTask, SHUTDOWN_MS } from "./guests.ts";
 import { bootState } from "./pve-guests.ts";

@@ -3,7 +3,7 @@ import { findVolume, kindOf } from "../storages.ts";
 import type { Program, SimNode } from "../world.ts";
 
 /*
- * The probes of src/model/placement/node-facts.ts. A test changes a node's hardware through its files: "processor" lines in
+ * The probes of src/placement/node-facts.ts. A test changes a node's hardware through its files: "processor" lines in
  * /proc/cpuinfo, /proc/meminfo and /sys/class/net/BRIDGE/mtu. Lines in HARDWARE take precedence over the defaults.
  */
 

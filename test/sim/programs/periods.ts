@@ -1,8 +1,8 @@
 import { bytesOf } from "../../../src/host/bytes.ts";
-import { PERIODS, PERIODS_SCRIPT } from "../../../src/model/splits/periods.ts";
+import { PERIODS, PERIODS_SCRIPT } from "../../../src/quorum/splits/periods.ts";
 import { Exit, type Program, type SimNode } from "../world.ts";
 
-/* What src/model/splits/periods.pl does, step for step. The script itself is tested in test/unit/pve/split. */
+/* What src/quorum/splits/periods.pl does, step for step. The script itself is tested in test/unit/pve/split. */
 
 const MARK = "/etc/pve/priv/tailmox-period-";
 const VOLATILE = /\/priv\/lock\/|lrm_status|\/ha\/(?:manager_status|crm_commands)/;

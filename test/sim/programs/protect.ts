@@ -1,11 +1,11 @@
-import { OWNED } from "../../../src/guests/failover/instances.ts";
-import { DECISIONS_STATE } from "../../../src/model/records/decisions.ts";
-import { GIVE_WAY_SCRIPT, GUEST_COPIES } from "../../../src/model/records/protection.ts";
-import { SET_ASIDE_STATE } from "../../../src/model/records/set-aside.ts";
-import { PERIODS, PERIODS_SCRIPT } from "../../../src/model/splits/periods.ts";
+import { OWNED } from "../../../src/failover/instances.ts";
 import { THIN_JOBS_FILE } from "../../../src/pve/files/job-files.ts";
 import { parseGuestConfig } from "../../../src/pve/guests/config.ts";
 import { marksOf } from "../../../src/pve/guests/identity.ts";
+import { PERIODS, PERIODS_SCRIPT } from "../../../src/quorum/splits/periods.ts";
+import { DECISIONS_STATE } from "../../../src/state/records/decisions.ts";
+import { GIVE_WAY_SCRIPT, GUEST_COPIES } from "../../../src/state/records/hold-units.ts";
+import { SET_ASIDE_STATE } from "../../../src/state/records/set-aside.ts";
 import { isLv } from "../thin-pools.ts";
 import { Exit, type Program, type SimNode } from "../world.ts";
 import { migrations } from "./guests.ts";
@@ -14,7 +14,7 @@ import { jobsOf } from "./replication.ts";
 import { isActive, isMasked, startUnit, stopUnit } from "./systemd.ts";
 import { POOL, takeSnapshot } from "./zfs.ts";
 
-/* What src/model/protection/protect.sh does, step for step. The script itself is tested in test/unit. */
+/* What src/holds/protect.sh does, step for step. The script itself is tested in test/unit. */
 
 const KNOWN = "/var/lib/tailmox/replicated";
 export const HOLD_ERRORS = "/run/tailmox/hold-errors";

@@ -1,4 +1,4 @@
-import { PERIODS } from "../../../src/model/splits/periods.ts";
+import { PERIODS } from "../../../src/quorum/splits/periods.ts";
 import { Exit, type Program, type SimNode } from "../world.ts";
 import { isManaged, migrations, setOption, startGuest } from "./guests.ts";
 import { ignoreExit, isLocked } from "./replication.ts";

@@ -1,6 +1,6 @@
+import { openCluster } from "../../../src/cluster/cluster.ts";
 import { closedGate, type Gate } from "../../../src/host/gate.ts";
 import { waitFor } from "../../../src/host/run.ts";
-import { openCluster } from "../../../src/model/cluster.ts";
 import { findService } from "../../../src/services/table.ts";
 import { applySettings } from "../../../src/settings/apply.ts";
 import { hostOf } from "../transport.ts";

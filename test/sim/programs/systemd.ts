@@ -1,4 +1,4 @@
-import { NETWORK_STATUS, NETWORK_UNIT } from "../../../src/model/records/network-status.ts";
+import { NETWORK_STATUS, NETWORK_UNIT } from "../../../src/state/records/network-status.ts";
 import { COROSYNC_MASK, Exit, type Program, type SimNode, type Unit } from "../world.ts";
 
 /* systemd, as far as tailmox's own units need it. A unit runs its ExecStart as a simulated program. */

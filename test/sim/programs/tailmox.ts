@@ -1,6 +1,6 @@
+import { type Cluster, openCluster } from "../../../src/cluster/cluster.ts";
 import { UserError } from "../../../src/errors.ts";
 import type { Gate } from "../../../src/host/gate.ts";
-import { type Cluster, openCluster } from "../../../src/model/cluster.ts";
 import { type Entry, findService, SERVICES } from "../../../src/services/table.ts";
 import { VERSION } from "../../../src/version.ts";
 import { hostOf } from "../transport.ts";

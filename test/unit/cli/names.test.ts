@@ -1,10 +1,10 @@
 import { describe, expect, spyOn, test } from "bun:test";
 import { flagName } from "../../../src/cli/command.ts";
+import { editHosts } from "../../../src/cluster/hosts-file.ts";
+import { resolveGuests, resolveNode, resolvePeer } from "../../../src/cluster/names.ts";
 import { openHost } from "../../../src/host/host.ts";
 import * as interrupt from "../../../src/host/interrupt.ts";
 import * as local from "../../../src/host/local.ts";
-import { editHosts } from "../../../src/model/hosts-file.ts";
-import { resolveGuests, resolveNode, resolvePeer } from "../../../src/model/names.ts";
 import { runProgram } from "../../../src/program.ts";
 import * as creation from "../../../src/testbed/create.ts";
 import * as vms from "../../../src/testbed/vms.ts";

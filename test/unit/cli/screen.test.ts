@@ -2,7 +2,7 @@ import { describe, expect, test } from "bun:test";
 import { makeScreen } from "../../../src/cli/screen.ts";
 import { statusLines } from "../../../src/commands/status.ts";
 import { wrap } from "../../../src/format.ts";
-import type { StatusReport } from "../../../src/health/overview.ts";
+import type { StatusReport } from "../../../src/status/overview.ts";
 
 /** What a screen writes to something that is no terminal. */
 function shown(use: (screen: ReturnType<typeof makeScreen>) => void): string {

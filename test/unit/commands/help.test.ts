@@ -6,9 +6,9 @@ import { allSections } from "../../../src/commands/help-sections.ts";
 import { MOVED, SECTION_TOPICS, SYNONYMS } from "../../../src/commands/help-synonyms.ts";
 import { readable } from "../../../src/commands/help-text.ts";
 import { EXPLAINED_ERRORS } from "../../../src/error-codes.ts";
-import { SETTINGS } from "../../../src/model/settings/keys.ts";
 import { COMMANDS, whatIsMeant } from "../../../src/program.ts";
 import { SWITCHES } from "../../../src/settings/switches.ts";
+import { SETTINGS } from "../../../src/state/settings/keys.ts";
 import { EARLIER_WORDS } from "./help-earlier-words.ts";
 
 describe("a page in the terminal", () => {

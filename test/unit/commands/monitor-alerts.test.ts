@@ -1,13 +1,13 @@
 import { afterEach, expect, mock, spyOn, test } from "bun:test";
 import { testLines } from "../../../src/commands/monitor-test.ts";
-import { testAllChannels } from "../../../src/health/monitor/channel-test.ts";
-import { planDismissal } from "../../../src/health/monitor/dismiss.ts";
-import { readDashboard } from "../../../src/health/monitor/install.ts";
-import * as notify from "../../../src/health/monitor/notify.ts";
-import * as peers from "../../../src/health/monitor/peers.ts";
-import { planMonitorOn } from "../../../src/health/monitor/switch.ts";
-import type { ClusterView } from "../../../src/health/monitor/view.ts";
 import { applySteps } from "../../../src/host/step.ts";
+import { testAllChannels } from "../../../src/monitor/channel-test.ts";
+import { planDismissal } from "../../../src/monitor/dismiss.ts";
+import { readDashboard } from "../../../src/monitor/install.ts";
+import * as notify from "../../../src/monitor/notify.ts";
+import * as peers from "../../../src/monitor/peers.ts";
+import { planMonitorOn } from "../../../src/monitor/switch.ts";
+import type { ClusterView } from "../../../src/monitor/view.ts";
 import { serveDashboards } from "../../sim/programs/monitor.ts";
 import { type Simulator, simulate } from "../../sim/simulator.ts";
 

@@ -4,7 +4,7 @@ import type { Reader } from "../../../src/host/host.ts";
 import { parseJson } from "../../../src/host/json.ts";
 import { parseFacts, readPacket } from "../../../src/links/discovery/beacon-protocol.ts";
 import { parseLatencyMatrix } from "../../../src/links/forecast/matrix.ts";
-import { readArmed, readReport } from "../../../src/model/records/join-guard.ts";
+import { readArmed, readReport } from "../../../src/state/records/join-guard.ts";
 import { anyJsonLike, anyText, survives } from "./texts.ts";
 
 const RUNS = { numRuns: 300 };

@@ -4,7 +4,6 @@ import type { Reader } from "../../../src/host/host.ts";
 import { readState } from "../../../src/host/state-file.ts";
 import { isFirewallOn } from "../../../src/membership/import/firewall-settings.ts";
 import { mergePve } from "../../../src/membership/import/merge.ts";
-import { CREATED_STATE } from "../../../src/model/records/created.ts";
 import { parseFirewall } from "../../../src/pve/firewall.ts";
 import { macsOf, parseGuestConfig } from "../../../src/pve/guests/config.ts";
 import { describeCluster, parseMembers } from "../../../src/pve/membership.ts";
@@ -12,6 +11,7 @@ import { parsePublishedAddress } from "../../../src/pve/node.ts";
 import { readJoinOutput } from "../../../src/pve/pvecm.ts";
 import { parsePvecmStatus } from "../../../src/pve/quorum.ts";
 import { daysLeft } from "../../../src/pve/web-certificate.ts";
+import { CREATED_STATE } from "../../../src/state/records/created.ts";
 import { ownConfig } from "../membership/import/samples.ts";
 import { anyJsonLike, anyText } from "./texts.ts";
 

@@ -3,8 +3,8 @@ import { errorLines } from "../../../src/cli/report-error.ts";
 import { problemsOf, UserError } from "../../../src/errors.ts";
 import { volumeOn } from "../../sim/programs/zfs.ts";
 import { simulate } from "../../sim/simulator.ts";
-import { editConfig, migrate, scenario, stateOf } from "./migrate/simulated.ts";
-import { jobsText, replicate, untilSynced } from "./replication/simulated.ts";
+import { editConfig, migrate, scenario, stateOf } from "../migrate/simulated.ts";
+import { jobsText, replicate, untilSynced } from "../replication/simulated.ts";
 
 /* One refusal names everything of its kind, so that following its advice once is enough. */
 

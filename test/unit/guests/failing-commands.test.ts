@@ -2,9 +2,9 @@ import { describe, expect, test } from "bun:test";
 import { failEachCommand } from "../../sim/fail-each.ts";
 import { freezeServices, HA_RESOURCES } from "../../sim/programs/ha.ts";
 import type { Simulator } from "../../sim/simulator.ts";
-import { backedUp, expectNoLeftovers, LAYOUT, openDisks } from "./failover/backed-up.ts";
-import { disabledJobs, failover, records } from "./failover/on-simulator.ts";
-import { migrate, prepare, stateOf } from "./migrate/simulated.ts";
+import { backedUp, expectNoLeftovers, LAYOUT, openDisks } from "../failover/backed-up.ts";
+import { disabledJobs, failover, records } from "../failover/on-simulator.ts";
+import { migrate, prepare, stateOf } from "../migrate/simulated.ts";
 import {
   DISK,
   diskOn,
@@ -14,7 +14,7 @@ import {
   until,
   untilSynced,
   writeOnTarget,
-} from "./replication/simulated.ts";
+} from "../replication/simulated.ts";
 
 /** The command also fails if it returns guests that it has left behind. */
 async function failsOver(sim: Simulator, disturbed: (work: () => Promise<unknown>) => Promise<boolean>) {

@@ -2,7 +2,7 @@
 
 import { UserError } from "../../../src/errors.ts";
 import type { Simulator } from "../../sim/simulator.ts";
-import { restoring } from "./restore/with-points.ts";
+import { restoring } from "../restore/with-points.ts";
 
 export async function refusalOf(work: Promise<unknown>): Promise<UserError> {
   const error = await work.then(

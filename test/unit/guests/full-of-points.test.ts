@@ -11,10 +11,10 @@ import {
 import { untilIdle } from "../../sim/days.ts";
 import { addBackupStorage, backUp } from "../../sim/programs/backups.ts";
 import type { Simulator } from "../../sim/simulator.ts";
-import { rehearse } from "./failover/backed-up.ts";
-import { failover } from "./failover/on-simulator.ts";
+import { rehearse } from "../failover/backed-up.ts";
+import { failover } from "../failover/on-simulator.ts";
+import { dataOf, pointsOf, restoring } from "../restore/with-points.ts";
 import { refusalOf } from "./follow-advice.ts";
-import { dataOf, pointsOf, restoring } from "./restore/with-points.ts";
 
 /* Restore points keep a healthy pool near 85 %, which must refuse nothing that would fit without them. */
 

@@ -1,12 +1,12 @@
 import { expect, test } from "bun:test";
-import { planStarts, readSurvey } from "../../../src/guests/failover/plan/place.ts";
-import { planMigrations } from "../../../src/guests/migrate/migrate.ts";
-import { findMigrations } from "../../../src/guests/migrate/plan.ts";
+import { planStarts, readSurvey } from "../../../src/failover/plan/place.ts";
+import { planMigrations } from "../../../src/migrate/migrate.ts";
+import { findMigrations } from "../../../src/migrate/plan.ts";
 import { readSetup } from "../../../src/pve/guests/guest.ts";
 import { HARDWARE } from "../../sim/programs/node-facts.ts";
 import { type Simulator, simulate } from "../../sim/simulator.ts";
-import { migrate, requestOf, scenario } from "./migrate/simulated.ts";
-import { replicate } from "./replication/simulated.ts";
+import { migrate, requestOf, scenario } from "../migrate/simulated.ts";
+import { replicate } from "../replication/simulated.ts";
 
 /* Every plan says as much about a guest as the list of `tailmox replicate` does. */
 

@@ -1,14 +1,14 @@
 import { describe, expect, test } from "bun:test";
-import { freeVolume } from "../../../src/guests/old-disks.ts";
-import { comparePass } from "../../../src/guests/unreplicated/holds.ts";
-import { FAILOVERS_FILE, type StoredFailover } from "../../../src/model/records/failover-format.ts";
+import { comparePass } from "../../../src/failover/unreplicated/holds.ts";
 import { serveFailovers } from "../../../src/services/takeover.ts";
+import { FAILOVERS_FILE, type StoredFailover } from "../../../src/state/records/failover-format.ts";
+import { freeVolume } from "../../../src/versions/old-disks.ts";
 import { faults } from "../../sim/faults.ts";
 import { JOBS } from "../../sim/programs/replication.ts";
 import { POOL } from "../../sim/programs/zfs.ts";
 import { type Simulator, simulate } from "../../sim/simulator.ts";
 import { GROUP } from "../../sim/thin-pools.ts";
-import { backedUp, configOf, LAYOUT } from "./failover/backed-up.ts";
+import { backedUp, configOf, LAYOUT } from "../failover/backed-up.ts";
 import {
   addVolume,
   answer,
@@ -19,10 +19,10 @@ import {
   PIN,
   synced,
   UNCHANGED,
-} from "./failover/held-volumes.ts";
-import { before, disabledJobs, errorOf, failing, failover, records } from "./failover/on-simulator.ts";
-import { migrate, RECORD, scenario, stateOf } from "./migrate/simulated.ts";
-import { diskOn } from "./replication/simulated.ts";
+} from "../failover/held-volumes.ts";
+import { before, disabledJobs, errorOf, failing, failover, records } from "../failover/on-simulator.ts";
+import { migrate, RECORD, scenario, stateOf } from "../migrate/simulated.ts";
+import { diskOn } from "../replication/simulated.ts";
 
 /*
  * These checks matter only after a second fault, so the tests of whole stories pass without them. Each test here fails if

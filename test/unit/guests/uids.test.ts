@@ -1,17 +1,17 @@
 import { describe, expect, test } from "bun:test";
-import { showSavedData } from "../../../src/guests/unreplicated/saved-data.ts";
+import { readConflicts } from "../../../src/config-merge/conflicts.ts";
+import { showSavedData } from "../../../src/failover/unreplicated/saved-data.ts";
 import { diagnoseCluster } from "../../../src/health/doctor.ts";
-import { readConflicts } from "../../../src/model/merge/conflicts.ts";
 import { setVersion, uidOfGuest } from "../../sim/programs/guest-identity.ts";
 import { PENDING } from "../../sim/programs/upgrade.ts";
 import { type Layout, type Simulator, simulate } from "../../sim/simulator.ts";
+import { backedUp, LAYOUT, rehearse, said } from "../failover/backed-up.ts";
+import { failback } from "../failover/failback/simulated.ts";
+import { before, errorOf, failover, OPTIONS } from "../failover/on-simulator.ts";
+import { bringBack, failOverFrom, planned } from "../migrate/failed-over.ts";
+import { editConfig, migrate, stateOf } from "../migrate/simulated.ts";
+import { addHistory, byHand, configOf, restoring } from "../restore/with-points.ts";
 import { addGuest, failure, prepare, upgrade } from "../upgrade/simulated.ts";
-import { failback } from "./failback/simulated.ts";
-import { backedUp, LAYOUT, rehearse, said } from "./failover/backed-up.ts";
-import { before, errorOf, failover, OPTIONS } from "./failover/on-simulator.ts";
-import { bringBack, failOverFrom, planned } from "./migrate/failed-over.ts";
-import { editConfig, migrate, stateOf } from "./migrate/simulated.ts";
-import { addHistory, byHand, configOf, restoring } from "./restore/with-points.ts";
 
 const [OLD, NEW] = ["9.2.11", "9.3.1"];
 const UID = "z".repeat(20);

@@ -2,7 +2,6 @@ import { describe, expect, test } from "bun:test";
 import { lowestVmid, parseVmidRules, temporaryVmid, withUsedVmids } from "../../../src/pve/guests/vmids.ts";
 import { setVersion, USED_IDS, uidOfGuest } from "../../sim/programs/guest-identity.ts";
 import { type Simulator, simulate } from "../../sim/simulator.ts";
-import { expectRefusal, prepareHosts, runUp, skipForecast } from "../membership/up/simulated.ts";
 import {
   backedUp,
   configOf,
@@ -12,9 +11,10 @@ import {
   rehearse,
   said,
   volumesOn,
-} from "./failover/backed-up.ts";
-import { errorOf, failover } from "./failover/on-simulator.ts";
-import { addHistory, byHand, it, restoring } from "./restore/with-points.ts";
+} from "../failover/backed-up.ts";
+import { errorOf, failover } from "../failover/on-simulator.ts";
+import { expectRefusal, prepareHosts, runUp, skipForecast } from "../membership/up/simulated.ts";
+import { addHistory, byHand, it, restoring } from "../restore/with-points.ts";
 
 function enforce(sim: Simulator, options: string, used = "100\n"): void {
   for (const node of sim.nodes) setVersion(node, "9.3.1");

@@ -1,8 +1,8 @@
 import { describe, expect, test } from "bun:test";
+import type { InspectedNode } from "../../../src/cluster/inspection/inspected.ts";
+import { votesOf } from "../../../src/cluster/inspection/votes.ts";
 import { ageOfVerdict, openAges } from "../../../src/health/age.ts";
 import { diagnose } from "../../../src/health/diagnose.ts";
-import type { InspectedNode } from "../../../src/model/inspection/inspected.ts";
-import { votesOf } from "../../../src/model/inspection/votes.ts";
 import { parseStatus } from "../../../src/tailnet/cli/tailnet.ts";
 import { clusterOf, confOf, OFF, votes } from "./cluster-of.ts";
 

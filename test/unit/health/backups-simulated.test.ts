@@ -1,20 +1,20 @@
 /** What the reports say about a guest that has only a backup. */
 
 import { expect, test } from "bun:test";
-import { readReplicaList } from "../../../src/guests/replication/list.ts";
+import { readClusterFacts } from "../../../src/cluster/guests/cluster-facts.ts";
 import { diagnoseCluster } from "../../../src/health/doctor.ts";
-import { replicasOf } from "../../../src/health/monitor/guests.ts";
-import { readStatus } from "../../../src/health/overview.ts";
-import { readClusterFacts } from "../../../src/model/guests/cluster-facts.ts";
-import { BACKUP_COPIES_STATE, type BackupCopy } from "../../../src/model/records/backup-copies.ts";
-import { BACKUP_LISTINGS_STATE } from "../../../src/model/records/backup-listings.ts";
+import { replicasOf } from "../../../src/monitor/guests.ts";
+import { readReplicaList } from "../../../src/replication/list.ts";
 import { applySettings } from "../../../src/settings/apply.ts";
 import { backupListingPart } from "../../../src/settings/parts/backup-listing.ts";
 import { backupJobsPart } from "../../../src/settings/parts/backups.ts";
+import { BACKUP_COPIES_STATE, type BackupCopy } from "../../../src/state/records/backup-copies.ts";
+import { BACKUP_LISTINGS_STATE } from "../../../src/state/records/backup-listings.ts";
+import { readStatus } from "../../../src/status/overview.ts";
 import { meters } from "../../sim/meter.ts";
 import { backUp } from "../../sim/programs/backups.ts";
 import { type Simulator, simulate } from "../../sim/simulator.ts";
-import { type Homes, setServer, TWO_SITES, twoHomes } from "../guests/from-backup/two-homes.ts";
+import { type Homes, setServer, TWO_SITES, twoHomes } from "../failover/from-backup/two-homes.ts";
 
 const HOMES: Homes = {
   home: ["spinner"],

@@ -1,8 +1,8 @@
 import { expect, test } from "bun:test";
+import type { InspectedNode } from "../../../src/cluster/inspection/inspected.ts";
+import { countUnrest } from "../../../src/cluster/unrest.ts";
 import { diagnose } from "../../../src/health/diagnose.ts";
 import { FOUNDERS_SETTINGS, settingsEdit, type TotemSettings } from "../../../src/links/forecast/timers.ts";
-import type { InspectedNode } from "../../../src/model/inspection/inspected.ts";
-import { countUnrest } from "../../../src/model/unrest.ts";
 import { editCorosyncConf } from "../../../src/pve/corosync/conf.ts";
 import { clusterOf, confOf, tailnet, votes } from "./cluster-of.ts";
 

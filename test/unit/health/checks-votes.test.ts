@@ -1,7 +1,7 @@
 import { expect, test } from "bun:test";
+import type { InspectedCluster, InspectedNode } from "../../../src/cluster/inspection/inspected.ts";
 import { diagnose } from "../../../src/health/diagnose.ts";
 import { doctorLines } from "../../../src/health/report.ts";
-import type { InspectedCluster, InspectedNode } from "../../../src/model/inspection/inspected.ts";
 import { parsePvecmStatus } from "../../../src/pve/quorum.ts";
 import { clusterOf, confOf, OFF } from "./cluster-of.ts";
 

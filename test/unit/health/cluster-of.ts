@@ -1,4 +1,4 @@
-import type { InspectedCluster, InspectedNode } from "../../../src/model/inspection/inspected.ts";
+import type { InspectedCluster, InspectedNode } from "../../../src/cluster/inspection/inspected.ts";
 import { parseFirewall } from "../../../src/pve/firewall.ts";
 import { parseStatus, type TailnetStatus } from "../../../src/tailnet/cli/tailnet.ts";
 

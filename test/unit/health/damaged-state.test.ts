@@ -2,7 +2,7 @@ import { expect, test } from "bun:test";
 import { readFileSync } from "node:fs";
 import { readStateFindings } from "../../../src/health/checks/state.ts";
 import { diagnoseCluster } from "../../../src/health/doctor.ts";
-import { FILES } from "../../../src/model/registry/registry.ts";
+import { FILES } from "../../../src/state/registry/registry.ts";
 import { type Simulator, simulate } from "../../sim/simulator.ts";
 
 const STATES = FILES.flatMap(({ state }) => state ?? []);

@@ -1,8 +1,8 @@
 import { expect, test } from "bun:test";
+import { parseUnits } from "../../../src/cluster/inspection/node-facts.ts";
+import { assertNotShutOut } from "../../../src/cluster/inspection/votes.ts";
 import { diagnose } from "../../../src/health/diagnose.ts";
 import { doctorLines } from "../../../src/health/report.ts";
-import { parseUnits } from "../../../src/model/inspection/node-facts.ts";
-import { assertNotShutOut } from "../../../src/model/inspection/votes.ts";
 import { waitingMs } from "../../../src/pve/pmxcfs.ts";
 import { parseStatus } from "../../../src/tailnet/cli/tailnet.ts";
 import { clusterOf, confOf, OFF, votes } from "./cluster-of.ts";

@@ -1,13 +1,13 @@
 import { expect, test } from "bun:test";
-import { listReplicas } from "../../../src/guests/replication/list.ts";
-import { listLines } from "../../../src/guests/replication/list-lines.ts";
 import { diagnoseCluster, repairCluster } from "../../../src/health/doctor.ts";
-import { ADJUSTMENTS_STATE } from "../../../src/model/records/adjustments.ts";
-import { decodeFailover } from "../../../src/model/records/failover-format.ts";
-import { isOpen } from "../../../src/model/records/failovers.ts";
+import { listReplicas } from "../../../src/replication/list.ts";
+import { listLines } from "../../../src/replication/list-lines.ts";
+import { ADJUSTMENTS_STATE } from "../../../src/state/records/adjustments.ts";
+import { decodeFailover } from "../../../src/state/records/failover-format.ts";
+import { isOpen } from "../../../src/state/records/failovers.ts";
 import { JOBS } from "../../sim/programs/replication.ts";
 import { type Simulator, simulate } from "../../sim/simulator.ts";
-import { failing, failover, records } from "../guests/failover/on-simulator.ts";
+import { failing, failover, records } from "../failover/on-simulator.ts";
 
 const CONFIG = "/etc/pve/nodes/pve1/qemu-server/100.conf";
 

@@ -1,10 +1,10 @@
 import { expect, test } from "bun:test";
+import type { Cluster } from "../../../src/cluster/cluster.ts";
 import { repairCluster } from "../../../src/health/doctor.ts";
 import type { Ui } from "../../../src/host/ui.ts";
-import type { Cluster } from "../../../src/model/cluster.ts";
-import { PROTECT_UNIT } from "../../../src/model/records/protection.ts";
 import { HA_NOTE } from "../../../src/pve/ha/disarm.ts";
 import { readHaStatus } from "../../../src/pve/ha/status.ts";
+import { PROTECT_UNIT } from "../../../src/state/records/hold-units.ts";
 import { isActive } from "../../sim/programs/systemd.ts";
 import { killAtEachChange, type Simulator, simulate } from "../../sim/simulator.ts";
 

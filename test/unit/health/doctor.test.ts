@@ -1,10 +1,10 @@
 import { expect, test } from "bun:test";
+import { type Cluster, openCluster } from "../../../src/cluster/cluster.ts";
 import { repairCluster } from "../../../src/health/doctor.ts";
 import { clock, useClock } from "../../../src/host/clock.ts";
 import { openGate } from "../../../src/host/gate.ts";
 import { openHost } from "../../../src/host/host.ts";
 import { noJournal } from "../../../src/host/log.ts";
-import { type Cluster, openCluster } from "../../../src/model/cluster.ts";
 import { HA_RESOURCES } from "../../../src/pve/ha/resources.ts";
 import { type Answers, fakeHost } from "../fake-host.ts";
 import { clusterOf } from "./cluster-of.ts";

@@ -1,15 +1,15 @@
 /** Hosts change after their setup. Each story ends with the owner following the advice. */
 
 import { describe, expect, test } from "bun:test";
-import { listReplicas } from "../../../src/guests/replication/list.ts";
-import { listLines } from "../../../src/guests/replication/list-lines.ts";
 import { diagnoseCluster, repairCluster } from "../../../src/health/doctor.ts";
 import type { Finding } from "../../../src/health/finding.ts";
-import { CONFIG_TIMER } from "../../../src/model/records/applied.ts";
-import { PROTECT_UNIT } from "../../../src/model/records/protection.ts";
 import { AUTHKEY } from "../../../src/pve/corosync/files.ts";
 import { knownHostsFile } from "../../../src/pve/ssh.ts";
 import { AUTHORITY_PATH, CERTIFICATE, proxyCertificatePath } from "../../../src/pve/web-certificate.ts";
+import { listReplicas } from "../../../src/replication/list.ts";
+import { listLines } from "../../../src/replication/list-lines.ts";
+import { CONFIG_TIMER } from "../../../src/state/records/applied.ts";
+import { PROTECT_UNIT } from "../../../src/state/records/hold-units.ts";
 import { runAdvice } from "../../sim/advice.ts";
 import { alertsOf, livedInPair, passDays } from "../../sim/churn.ts";
 import { LOADED_CERTIFICATE, OTHER_FILE_SYSTEMS } from "../../sim/programs/host-condition.ts";

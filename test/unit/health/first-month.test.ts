@@ -1,8 +1,8 @@
 import { describe, expect, mock, test } from "bun:test";
+import type { InspectedNode } from "../../../src/cluster/inspection/inspected.ts";
+import { factsOf } from "../../../src/cluster/inspection/node-facts.ts";
 import { withControlServerTried } from "../../../src/health/checks/cut-off.ts";
 import { diagnose } from "../../../src/health/diagnose.ts";
-import type { InspectedNode } from "../../../src/model/inspection/inspected.ts";
-import { factsOf } from "../../../src/model/inspection/node-facts.ts";
 import { AFTER_HEADSCALE_LOGOUT } from "../../../src/tailnet/cli/login.ts";
 import { parsePrefs, parseStatus } from "../../../src/tailnet/cli/tailnet.ts";
 import { clusterOf, OFF, votes } from "./cluster-of.ts";

@@ -3,7 +3,7 @@
 import { expect, test } from "bun:test";
 import { diagnoseCluster } from "../../../src/health/doctor.ts";
 import { footprintLines, readFootprint } from "../../../src/health/footprint.ts";
-import { ARCHIVES_PATH, COPIES_PATH, INCOMING_PATH } from "../../../src/model/records/backup-copies.ts";
+import { ARCHIVES_PATH, COPIES_PATH, INCOMING_PATH } from "../../../src/state/records/backup-copies.ts";
 import { type Simulator, simulate } from "../../sim/simulator.ts";
 import {
   container,
@@ -15,8 +15,8 @@ import {
   type Pair,
   switchCopies,
   ZFS_AWAY,
-} from "../guests/backup-copies/pair.ts";
-import { replicate, untilSynced } from "../guests/replication/simulated.ts";
+} from "../backups/pair.ts";
+import { replicate, untilSynced } from "../replication/simulated.ts";
 import { passNight } from "../setup/home-story.ts";
 
 const list = (sim: Simulator, node: string) =>

@@ -5,8 +5,8 @@ import { readFootprint } from "../../../src/health/footprint.ts";
 import { livedInPair, passDays } from "../../sim/churn.ts";
 import { configOn } from "../../sim/programs/guests.ts";
 import type { Simulator } from "../../sim/simulator.ts";
-import { errorOf } from "../guests/failover/on-simulator.ts";
-import { byHand, pointsOf, restoring } from "../guests/restore/with-points.ts";
+import { errorOf } from "../failover/on-simulator.ts";
+import { byHand, pointsOf, restoring } from "../restore/with-points.ts";
 
 const itemsOf = (sim: Simulator) => sim.run("pve1", (cluster) => readFootprint(cluster, "pve1"));
 const clonesIn = async (sim: Simulator) =>

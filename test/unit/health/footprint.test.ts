@@ -1,21 +1,21 @@
 import { expect, test } from "bun:test";
+import { openCluster } from "../../../src/cluster/cluster.ts";
 import { obstacleOf } from "../../../src/errors.ts";
-import { deleteSavedData } from "../../../src/guests/unreplicated/saved-data.ts";
+import { deleteSavedData } from "../../../src/failover/unreplicated/saved-data.ts";
 import { diagnoseCluster } from "../../../src/health/doctor.ts";
 import { footprintLines, readFootprint } from "../../../src/health/footprint.ts";
-import { openCluster } from "../../../src/model/cluster.ts";
-import { FAILOVERS_FILE } from "../../../src/model/records/failover-format.ts";
+import { FAILOVERS_FILE } from "../../../src/state/records/failover-format.ts";
 import { fillPool } from "../../sim/pool-space.ts";
 import { POOL, takeSnapshot } from "../../sim/programs/zfs.ts";
 import { type Simulator, simulate, type Work } from "../../sim/simulator.ts";
 import { parse } from "../cli/parse.ts";
-import { before, failing, OPTIONS } from "../guests/failover/on-simulator.ts";
-import { testFailover } from "../guests/failover/test-one-node.ts";
-import { bringBack, failOverFrom } from "../guests/migrate/failed-over.ts";
-import { DISK, remove, replicate, until, writeOnTarget } from "../guests/replication/simulated.ts";
-import { addOldGuest, destroy } from "../guests/restore/deleted-guests.ts";
-import { days, onDisk, takeListedPoint, withSchedule } from "../guests/restore/scheduled/on-simulator.ts";
-import { addHistory, dataOf, restoring } from "../guests/restore/with-points.ts";
+import { before, failing, OPTIONS } from "../failover/on-simulator.ts";
+import { testFailover } from "../failover/test-one-node.ts";
+import { bringBack, failOverFrom } from "../migrate/failed-over.ts";
+import { DISK, remove, replicate, until, writeOnTarget } from "../replication/simulated.ts";
+import { addOldGuest, destroy } from "../restore/deleted-guests.ts";
+import { days, onDisk, takeListedPoint, withSchedule } from "../restore/scheduled/on-simulator.ts";
+import { addHistory, dataOf, restoring } from "../restore/with-points.ts";
 
 /** A read-only command has no name for its own node. */
 const list = (sim: Simulator, node: string) =>

@@ -1,6 +1,6 @@
 import { expect, test } from "bun:test";
 import { diagnoseCluster, repairCluster } from "../../../src/health/doctor.ts";
-import { GIVE_WAY_SCRIPT, REPLICATED_FILE, SCRIPT_PATH } from "../../../src/model/records/protection.ts";
+import { GIVE_WAY_SCRIPT, REPLICATED_FILE, SCRIPT_PATH } from "../../../src/state/records/hold-units.ts";
 import { giveWayLoop } from "../../sim/programs/protect.ts";
 import { type Simulator, simulate } from "../../sim/simulator.ts";
 

@@ -6,7 +6,7 @@ import { finishActivation } from "../../../src/storage-tools/lvm/inactive.ts";
 import type { Simulator } from "../../sim/simulator.ts";
 import { addThinPool, thinPoolOn } from "../../sim/thin-pools.ts";
 import type { ThinPool } from "../../sim/world.ts";
-import { addWritten, dataOn, it, JOB, on } from "../guests/failover/on-thin.ts";
+import { addWritten, dataOn, it, JOB, on } from "../failover/on-thin.ts";
 
 async function bootInactive(sim: Simulator, state: Partial<ThinPool>, node = "pve1") {
   const { unsynced } = await addWritten(sim);

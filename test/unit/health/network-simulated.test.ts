@@ -1,19 +1,19 @@
 import { expect, test } from "bun:test";
-import { enableNetwork } from "../../../src/guests/network/enable.ts";
-import { repairCards } from "../../../src/guests/network/rewire.ts";
-import { setAddress, setHome } from "../../../src/guests/network/set.ts";
+import { readNetworkFacts } from "../../../src/cluster/guest-network/facts.ts";
+import { findNetworkProblems } from "../../../src/cluster/guest-network/problems.ts";
+import { enableNetwork } from "../../../src/guest-network/enable.ts";
+import { repairCards } from "../../../src/guest-network/rewire.ts";
+import { setAddress, setHome } from "../../../src/guest-network/set.ts";
 import { diagnoseCluster, repairCluster } from "../../../src/health/doctor.ts";
-import { readStatus } from "../../../src/health/overview.ts";
 import { formatState } from "../../../src/host/state-file.ts";
-import { readNetworkFacts } from "../../../src/model/network/facts.ts";
-import { findNetworkProblems } from "../../../src/model/network/problems.ts";
-import { NETWORK_COPY, NETWORK_FILE } from "../../../src/model/records/network.ts";
-import { NETWORK_UNIT, ROUTES_STATE } from "../../../src/model/records/network-status.ts";
+import { NETWORK_COPY, NETWORK_FILE } from "../../../src/state/records/network.ts";
+import { NETWORK_UNIT, ROUTES_STATE } from "../../../src/state/records/network-status.ts";
+import { readStatus } from "../../../src/status/overview.ts";
 import { cardLine, macOf } from "../../sim/cards.ts";
 import { advertisersOf, plugsOf, proxiesOf } from "../../sim/guest-network.ts";
 import { routesOf } from "../../sim/programs/routes.ts";
 import { type Simulator, simulate } from "../../sim/simulator.ts";
-import { migrate } from "../guests/migrate/simulated.ts";
+import { migrate } from "../migrate/simulated.ts";
 
 const SITES = { sites: [["pve1"], ["pve2"], ["pve3"]] };
 const YES = { yes: true, dryRun: false, command: "" };

@@ -1,8 +1,8 @@
 /** An old backup is no protection, whatever has ended the newer ones, and every view says so. */
 
 import { expect, test } from "bun:test";
-import { ARCHIVES_PATH } from "../../../src/model/records/backup-copies.ts";
-import { BACKUP_LISTINGS_STATE } from "../../../src/model/records/backup-listings.ts";
+import { ARCHIVES_PATH } from "../../../src/state/records/backup-copies.ts";
+import { BACKUP_LISTINGS_STATE } from "../../../src/state/records/backup-listings.ts";
 import { Routine } from "../../sim/days.ts";
 import { removeLarge } from "../../sim/large-files.ts";
 import { ownersJobsRun } from "../../sim/programs/archive-jobs.ts";
@@ -19,8 +19,8 @@ import {
   PAIR,
   setUpBackups,
   switchCopies,
-} from "../guests/backup-copies/pair.ts";
-import { setServer } from "../guests/from-backup/two-homes.ts";
+} from "../backups/pair.ts";
+import { setServer } from "../failover/from-backup/two-homes.ts";
 import { passNight } from "../setup/home-story.ts";
 import { dashboardOn, statusOn } from "./figures/stories.ts";
 

@@ -1,12 +1,12 @@
 import { expect, test } from "bun:test";
+import { factsOf } from "../../../src/cluster/inspection/node-facts.ts";
 import { spaceChecks } from "../../../src/health/checks/space.ts";
 import { diagnoseCluster } from "../../../src/health/doctor.ts";
-import { factsOf } from "../../../src/model/inspection/node-facts.ts";
 import { readNames } from "../../../src/storage-tools/zfs/datasets.ts";
 import { readSnapshotUses } from "../../../src/storage-tools/zfs/dependents.ts";
 import { POOL, poolStates } from "../../sim/programs/zfs.ts";
 import { simulate } from "../../sim/simulator.ts";
-import { errorOf } from "../guests/failover/on-simulator.ts";
+import { errorOf } from "../failover/on-simulator.ts";
 import { clusterOf } from "./cluster-of.ts";
 
 test.each([

@@ -1,10 +1,10 @@
 import { expect, test } from "bun:test";
+import { findRenamedStorages } from "../../../src/cluster/storages/renamed-storage.ts";
 import { repairCluster } from "../../../src/health/doctor.ts";
-import { readReplicatedGuest } from "../../../src/model/disks/replicated-guest.ts";
-import { findRenamedStorages } from "../../../src/model/storages/renamed-storage.ts";
 import { parseSections } from "../../../src/pve/files/section-file.ts";
+import { readReplicatedGuest } from "../../../src/storage/replicated-guest.ts";
 import { killAtEachChange, type Simulator, simulate, type Work } from "../../sim/simulator.ts";
-import { editConfig, migrate } from "../guests/migrate/simulated.ts";
+import { editConfig, migrate } from "../migrate/simulated.ts";
 
 const STORAGES = "/etc/pve/storage.cfg";
 const GUEST = "/etc/pve/nodes/pve2/qemu-server/100.conf";

@@ -1,13 +1,13 @@
 import { expect, test } from "bun:test";
 import { statusLines } from "../../../src/commands/status.ts";
-import { readReplicaList } from "../../../src/guests/replication/list.ts";
-import { listLines } from "../../../src/guests/replication/list-lines.ts";
-import { readStatus } from "../../../src/health/overview.ts";
 import { siteLines } from "../../../src/health/site-loss.ts";
 import { isSameLan } from "../../../src/host/same-lan.ts";
-import { SETTINGS_STATE } from "../../../src/model/records/settings.ts";
+import { readReplicaList } from "../../../src/replication/list.ts";
+import { listLines } from "../../../src/replication/list-lines.ts";
+import { SETTINGS_STATE } from "../../../src/state/records/settings.ts";
+import { readStatus } from "../../../src/status/overview.ts";
 import { type Layout, type Simulator, simulate } from "../../sim/simulator.ts";
-import { replicate, untilSynced } from "../guests/replication/simulated.ts";
+import { replicate, untilSynced } from "../replication/simulated.ts";
 
 const TWO_AND_ONE = { namedSites: { home: ["pve1", "pve2"], parents: ["pve3"] } };
 

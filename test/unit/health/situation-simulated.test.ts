@@ -1,19 +1,19 @@
 import { expect, test } from "bun:test";
 import { statusLines } from "../../../src/commands/status.ts";
-import { powerGuests } from "../../../src/guests/no-quorum/power.ts";
-import { showSavedData } from "../../../src/guests/unreplicated/saved-data.ts";
+import { showSavedData } from "../../../src/failover/unreplicated/saved-data.ts";
 import { diagnoseCluster, isSerious, repairCluster } from "../../../src/health/doctor.ts";
-import { readStatus } from "../../../src/health/overview.ts";
-import { readGuestFacts } from "../../../src/health/site-status.ts";
 import { assessSituation } from "../../../src/health/situation/situation.ts";
 import { recoverCluster } from "../../../src/membership/recover/recover.ts";
-import { PLANNED_ABSENCE_FILE } from "../../../src/model/records/planned-absence.ts";
+import { powerGuests } from "../../../src/start-guests/power.ts";
+import { PLANNED_ABSENCE_FILE } from "../../../src/state/records/planned-absence.ts";
+import { readStatus } from "../../../src/status/overview.ts";
+import { readGuestFacts } from "../../../src/status/site-status.ts";
 import { addBackupStorage, addThinGuest, backUp } from "../../sim/programs/backups.ts";
 import { listing } from "../../sim/programs/linux.ts";
 import { type Simulator, simulate, type Work } from "../../sim/simulator.ts";
 import { parse } from "../cli/parse.ts";
-import { failback } from "../guests/failback/simulated.ts";
-import { failover, failPve1, killBefore, user } from "../guests/failover/on-simulator.ts";
+import { failback } from "../failover/failback/simulated.ts";
+import { failover, failPve1, killBefore, user } from "../failover/on-simulator.ts";
 
 const TWO_AND_ONE = { namedSites: { home: ["pve1", "pve2"], parents: ["pve3"] } };
 const THREE_SITES = { namedSites: { a: ["pve1"], b: ["pve2"], c: ["pve3"] } };

@@ -1,9 +1,9 @@
 import { expect, test } from "bun:test";
+import type { InspectedNode } from "../../../src/cluster/inspection/inspected.ts";
+import { lossTimes } from "../../../src/cluster/unrest.ts";
 import { diagnose } from "../../../src/health/diagnose.ts";
 import { fixOf } from "../../../src/health/situation/answer.ts";
 import { assessSituation } from "../../../src/health/situation/situation.ts";
-import type { InspectedNode } from "../../../src/model/inspection/inspected.ts";
-import { lossTimes } from "../../../src/model/unrest.ts";
 import { clusterOf, OFF, tailnet, votes } from "./cluster-of.ts";
 
 const NOW = Date.parse("2027-01-05T12:00:00Z");

@@ -1,11 +1,11 @@
 import { expect, test } from "bun:test";
+import { type Cluster, openCluster } from "../../../src/cluster/cluster.ts";
 import { nextPause, statusLines } from "../../../src/commands/status.ts";
 import { diagnoseCluster, repairCluster } from "../../../src/health/doctor.ts";
-import { readStatus } from "../../../src/health/overview.ts";
 import { clock } from "../../../src/host/clock.ts";
 import type { Argv, Host } from "../../../src/host/host.ts";
 import type { RunResult } from "../../../src/host/run.ts";
-import { type Cluster, openCluster } from "../../../src/model/cluster.ts";
+import { readStatus } from "../../../src/status/overview.ts";
 import { type Simulator, simulate } from "../../sim/simulator.ts";
 
 /** Changes how a node answers its probes. */

@@ -1,7 +1,7 @@
 import { expect } from "bun:test";
 import { diagnoseCluster } from "../../../src/health/doctor.ts";
 import type { Simulator } from "../../sim/simulator.ts";
-import { editConfig, scenario } from "../guests/migrate/simulated.ts";
+import { editConfig, scenario } from "../migrate/simulated.ts";
 
 async function advice(sim: Simulator): Promise<string | undefined> {
   const { findings } = await sim.run("pve3", (cluster) => diagnoseCluster(cluster, 8_000));

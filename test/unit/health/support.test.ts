@@ -1,6 +1,6 @@
 import { expect, test } from "bun:test";
 import { clean, collectSupportFiles } from "../../../src/health/support.ts";
-import { LEAVE_STATE } from "../../../src/model/records/leave.ts";
+import { LEAVE_STATE } from "../../../src/state/records/leave.ts";
 import { simulate } from "../../sim/simulator.ts";
 import { cpuMsOf } from "../cpu-time.ts";
 

@@ -3,8 +3,8 @@ import { diagnoseCluster } from "../../../src/health/doctor.ts";
 import { play } from "../../sim/histories/play.ts";
 import { migrateGuest } from "../../sim/programs/guests.ts";
 import { type Simulator, simulate } from "../../sim/simulator.ts";
-import { addEquipped, bringBack, failOverFrom, LEFT_DISK, VM } from "../guests/migrate/failed-over.ts";
-import { editConfig, scenario } from "../guests/migrate/simulated.ts";
+import { addEquipped, bringBack, failOverFrom, LEFT_DISK, VM } from "../migrate/failed-over.ts";
+import { editConfig, scenario } from "../migrate/simulated.ts";
 
 async function diskFindings(sim: Simulator): Promise<string[]> {
   const { findings } = await sim.run("pve3", (cluster) => diagnoseCluster(cluster, 8_000));

@@ -1,6 +1,6 @@
 import { expect, test } from "bun:test";
+import type { Cluster } from "../../../src/cluster/cluster.ts";
 import { mapPerNode, NODE_LIMIT } from "../../../src/host/limit.ts";
-import type { Cluster } from "../../../src/model/cluster.ts";
 import { type Simulator, simulate } from "../../sim/simulator.ts";
 import { transportOf } from "../../sim/transport.ts";
 

@@ -3,8 +3,8 @@ import { mkdtemp, rm } from "node:fs/promises";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { runOk } from "../../../scripts/run-ok.ts";
-import { webhook } from "../../../src/health/monitor/notify.ts";
 import { type TlsAnswer, tryTls, untilSteady } from "../../../src/host/tls.ts";
+import { webhook } from "../../../src/monitor/notify.ts";
 import { openControlPlane } from "../../../src/tailnet/api/open.ts";
 import { parseCredential } from "../../../src/tailnet/keys.ts";
 

@@ -1,7 +1,7 @@
 import { expect, test } from "bun:test";
 import { actionOf } from "../../../src/host/actions.ts";
 import { because, routinely, serviceGate } from "../../../src/host/unattended.ts";
-import { withModule } from "../../../src/model/no-quorum/module.ts";
+import { withModule } from "../../../src/quorum/no-quorum/module.ts";
 import { type Simulator, simulate, type Work } from "../../sim/simulator.ts";
 import { eventsOf, journalOf } from "../../sim/unattended.ts";
 

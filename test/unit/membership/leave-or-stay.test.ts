@@ -1,6 +1,6 @@
 import { expect, test } from "bun:test";
+import { formatVoters, votesNow } from "../../../src/cluster/votes.ts";
 import { canGoOn } from "../../../src/membership/leave/facts.ts";
-import { formatVoters, votesNow } from "../../../src/model/votes.ts";
 import type { ClusterStatus } from "../../../src/pve/types.ts";
 
 test("a host may leave only where the others have a majority without it, or are the last one of two", () => {

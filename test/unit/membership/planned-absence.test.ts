@@ -1,11 +1,11 @@
 import { expect, test } from "bun:test";
+import { openCluster } from "../../../src/cluster/cluster.ts";
 import { openGate } from "../../../src/host/gate.ts";
 import { openHost } from "../../../src/host/host.ts";
 import { noJournal } from "../../../src/host/log.ts";
 import { setPlannedAbsence } from "../../../src/membership/planned-absence.ts";
 import { DROP_IN_FILES } from "../../../src/membership/steps/corosync-drop-in.ts";
-import { openCluster } from "../../../src/model/cluster.ts";
-import { PLANNED_ABSENCE_FILE } from "../../../src/model/records/planned-absence.ts";
+import { PLANNED_ABSENCE_FILE } from "../../../src/state/records/planned-absence.ts";
 import { fakeHost } from "../fake-host.ts";
 import { silentProgress } from "./up/options.ts";
 

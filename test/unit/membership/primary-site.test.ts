@@ -2,7 +2,6 @@ import { describe, expect, test } from "bun:test";
 import { statusLines } from "../../../src/commands/status.ts";
 import { diagnose } from "../../../src/health/diagnose.ts";
 import { isSerious } from "../../../src/health/doctor.ts";
-import { readStatus } from "../../../src/health/overview.ts";
 import { leaveCluster } from "../../../src/membership/leave/leave.ts";
 import { setPlannedAbsence } from "../../../src/membership/planned-absence.ts";
 import { setPrimarySite } from "../../../src/membership/primary-site.ts";
@@ -11,13 +10,14 @@ import { recoverCluster } from "../../../src/membership/recover/recover.ts";
 import { removeFromCluster } from "../../../src/membership/remove/remove.ts";
 import { DROP_IN_FILES } from "../../../src/membership/steps/corosync-drop-in.ts";
 import { planAddressChange } from "../../../src/membership/up/change-address.ts";
-import { SECOND_VOTE_STATE } from "../../../src/model/records/before-join.ts";
-import { PROTECT_UNIT } from "../../../src/model/records/protection.ts";
-import { QDEVICE_STATE } from "../../../src/model/records/qdevice.ts";
 import { parseCorosyncConf, withVotes } from "../../../src/pve/corosync/conf.ts";
 import { LOCAL_CONF, MASTER_CONF } from "../../../src/pve/corosync/files.ts";
 import { lockPath } from "../../../src/pve/files/write.ts";
 import { listSettings } from "../../../src/settings/list.ts";
+import { SECOND_VOTE_STATE } from "../../../src/state/records/before-join.ts";
+import { PROTECT_UNIT } from "../../../src/state/records/hold-units.ts";
+import { QDEVICE_STATE } from "../../../src/state/records/qdevice.ts";
+import { readStatus } from "../../../src/status/overview.ts";
 import { splitCorosync } from "../../sim/programs/cluster-split.ts";
 import {
   type GuestSpec,
@@ -26,7 +26,7 @@ import {
   simulate,
   type Work,
 } from "../../sim/simulator.ts";
-import { errorOf, failing, failover, failPve1 } from "../guests/failover/on-simulator.ts";
+import { errorOf, failing, failover, failPve1 } from "../failover/on-simulator.ts";
 import { addKeysAndNames, confirmsAfter, expectInOrder, expectRefusal, when } from "./simulated.ts";
 import { codeOf, prepareHosts, runUp, skipForecast, upWork } from "./up/simulated.ts";
 

@@ -1,9 +1,9 @@
 import { expect, test } from "bun:test";
+import { openCluster } from "../../../src/cluster/cluster.ts";
 import { openGate } from "../../../src/host/gate.ts";
 import { openHost, type Writer } from "../../../src/host/host.ts";
 import { noJournal } from "../../../src/host/log.ts";
 import { removeFromCluster } from "../../../src/membership/remove/remove.ts";
-import { openCluster } from "../../../src/model/cluster.ts";
 import { fakeHost } from "../fake-host.ts";
 import { endedAfter } from "./ended-after.ts";
 import { silentProgress } from "./up/options.ts";

@@ -1,5 +1,5 @@
+import type { Obstacle, Peer, PeerMembership } from "../../../src/cluster/peers.ts";
 import type { LocalHost } from "../../../src/membership/up/rules.ts";
-import type { Obstacle, Peer, PeerMembership } from "../../../src/model/peers.ts";
 import type { ClusterStatus } from "../../../src/pve/types.ts";
 
 /** A host without a cluster. */

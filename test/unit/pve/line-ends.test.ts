@@ -1,5 +1,5 @@
 import { describe, expect, test } from "bun:test";
-import { blocksOf } from "../../../src/model/merge/lines.ts";
+import { blocksOf } from "../../../src/config-merge/lines.ts";
 import { parseSections } from "../../../src/pve/files/section-file.ts";
 import { parseGuestConfig, replaceVolumes } from "../../../src/pve/guests/config.ts";
 import {

@@ -1,10 +1,10 @@
 import { describe, expect, test } from "bun:test";
-import { readMembership } from "../../../src/model/membership.ts";
-import { awayIn } from "../../../src/model/planned-absence.ts";
-import { PLANNED_ABSENCE_FILE } from "../../../src/model/records/planned-absence.ts";
+import { readMembership } from "../../../src/cluster/membership.ts";
+import { awayIn } from "../../../src/cluster/planned-absence.ts";
 import { parseCorosyncConf } from "../../../src/pve/corosync/conf.ts";
 import { describeCluster, parseMembers } from "../../../src/pve/membership.ts";
 import { parsePvecmStatus } from "../../../src/pve/quorum.ts";
+import { PLANNED_ABSENCE_FILE } from "../../../src/state/records/planned-absence.ts";
 import { RELEASES, recorded, recordedHost } from "../../recordings/recorded.ts";
 
 const pve = (number: number, more: object = {}) => ({

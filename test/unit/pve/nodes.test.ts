@@ -1,9 +1,9 @@
 import { describe, expect, test } from "bun:test";
+import { openCluster } from "../../../src/cluster/cluster.ts";
+import type { LockOptions } from "../../../src/cluster/lock.ts";
 import { openGate } from "../../../src/host/gate.ts";
 import { openHost, type SshLogin, type Writer } from "../../../src/host/host.ts";
 import { noJournal } from "../../../src/host/log.ts";
-import { openCluster } from "../../../src/model/cluster.ts";
-import type { LockOptions } from "../../../src/model/lock.ts";
 import { LOCAL_CONF } from "../../../src/pve/corosync/files.ts";
 import { knownHostsFile } from "../../../src/pve/ssh.ts";
 import { fakeHost } from "../fake-host.ts";

@@ -1,5 +1,5 @@
 import { expect, test } from "bun:test";
-import { formatMayFail, formatSpare, spareOf, spareSentence } from "../../../src/model/votes.ts";
+import { formatMayFail, formatSpare, spareOf, spareSentence } from "../../../src/cluster/votes.ts";
 import { majorityOf } from "../../../src/pve/quorum.ts";
 
 /** Hosts a, b, c ... with these votes, all of them present. */

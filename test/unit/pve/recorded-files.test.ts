@@ -7,7 +7,7 @@ import {
   JOB_FILES,
   withoutNode,
 } from "../../../src/membership/remove/references.ts";
-import { strandedGuests } from "../../../src/model/placement/stranded.ts";
+import { strandedGuests } from "../../../src/placement/stranded.ts";
 import { readGuestNumbers, readPve } from "../../../src/pve/files/pve-files.ts";
 import { parseSections, putSections, setting } from "../../../src/pve/files/section-file.ts";
 import { isCertifiedFor } from "../../../src/pve/web-certificate.ts";

@@ -8,26 +8,22 @@ const ARCHIVE = "/root/kept/disk-part2.tar.zst";
 
 /** The disk has GRUB's partition, a file system and swap. Only `old` is from before the time that is asked for. */
 function archive({ programs, files }: Pick<Setup, "programs" | "files"> = {}, folders = [FOLDER]) {
-  return runScript(
-    "guests/restore/archive-files.sh",
-    ["/root/kept/disk", "1", "90", "/dev/disk", ...folders],
-    {
-      files: { "root/.profile": "", "mnt/tailmox/disk-part2/old": "", ...files },
-      prelude: `cd mnt/tailmox/disk-part2; command -p sleep 0.05; now=$(date +%s.%N); command -p sleep 0.05
+  return runScript("restore/archive-files.sh", ["/root/kept/disk", "1", "90", "/dev/disk", ...folders], {
+    files: { "root/.profile": "", "mnt/tailmox/disk-part2/old": "", ...files },
+    prelude: `cd mnt/tailmox/disk-part2; command -p sleep 0.05; now=$(date +%s.%N); command -p sleep 0.05
       mkdir sub; echo a >sub/new; echo b >"-C
 "; ln -s /nowhere link; cd - >/dev/null; first=$1; shift 2; set -- "$first" "$now" "$@"\n`,
-      programs: {
-        ...Object.fromEntries(["tar", "zstd", "dd", "tr", "wc"].map((name) => [name, real(name)])),
-        partx: "echo 1 1 1 21686148-6449-6e6f-744e-656564454649; echo 2 2 1 0x83; echo 3 3 1 0x82",
-        blkid: "echo swap",
-        findmnt: 'case "$*" in *FSTYPE*) echo ext4 ;; *SOURCE*) echo pve-root ;; *) echo / ;; esac',
-        lsblk: "echo pve-root",
-        df: "echo Used Avail; echo 1000000000 1000000000",
-        sync: "",
-        ...programs,
-      },
+    programs: {
+      ...Object.fromEntries(["tar", "zstd", "dd", "tr", "wc"].map((name) => [name, real(name)])),
+      partx: "echo 1 1 1 21686148-6449-6e6f-744e-656564454649; echo 2 2 1 0x83; echo 3 3 1 0x82",
+      blkid: "echo swap",
+      findmnt: 'case "$*" in *FSTYPE*) echo ext4 ;; *SOURCE*) echo pve-root ;; *) echo / ;; esac',
+      lsblk: "echo pve-root",
+      df: "echo Used Avail; echo 1000000000 1000000000",
+      sync: "",
+      ...programs,
     },
-  );
+  });
 }
 
 test("the changed files are archived, whatever their names are", () => {

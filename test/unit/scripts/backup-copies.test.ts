@@ -8,7 +8,7 @@ import { runScript } from "./sandbox.ts";
 const DUMP = "@ARCHIVES@";
 const BASE = "vzdump-lxc-100-2026_01_06-01_30_02";
 const hook = (phase: string, files: Record<string, string> = {}) =>
-  runScript("guests/backup-copies/backup-hook.sh", [phase, "suspend", "100"], {
+  runScript("backups/backup-hook.sh", [phase, "suspend", "100"], {
     files,
     programs: { "@PROGRAM@": "exit 4" },
     // The script sets its own PATH, in which the mocks would be missing.
@@ -88,7 +88,7 @@ const mount = (
   files: Record<string, string> = BEFORE,
   pool = "zeroing",
 ) =>
-  runScript("model/disks/thin/mount-archives.sh", ["/dev/pve/tailmox-backups", `/${PATH}`, pool], {
+  runScript("storage/thin/mount-archives.sh", ["/dev/pve/tailmox-backups", `/${PATH}`, pool], {
     files,
     programs: {
       ...Object.fromEntries(

@@ -10,7 +10,7 @@ describe("flush-volumes.sh", () => {
     get*) echo no; echo on ;;
   esac`;
   const flush = (volumes: readonly string[], programs: Setup["programs"] = {}) => {
-    const { status, calls } = runScript("model/disks/zfs/flush-volumes.sh", volumes, {
+    const { status, calls } = runScript("storage/zfs/flush-volumes.sh", volumes, {
       programs: { zfs, zpool: "", sleep: "", ...programs },
     });
     return { status, calls: calls.filter((call) => !call.startsWith("zfs get")) };
@@ -94,7 +94,7 @@ describe("stop-instance.sh", () => {
 
 describe("mount-disk.sh on ZFS", () => {
   const mount = (programs: Setup["programs"], since = "0") =>
-    runScript("model/disks/mount-disk.sh", ["a/kept", "/run/saved/kept", since], {
+    runScript("storage/mount-disk.sh", ["a/kept", "/run/saved/kept", since], {
       files: {
         "dev/zvol/a/kept": "",
         "dev/zvol/a/kept-part1": "ntfs",
@@ -147,7 +147,7 @@ describe("mount-disk.sh on ZFS", () => {
 describe("unmount-saved.sh", () => {
   const files = { "run/kept-part1/letter": "", "run/kept2/letter": "" };
   const unmount = (umount: string) =>
-    runScript("model/disks/zfs/unmount-saved.sh", ["/run/kept"], {
+    runScript("storage/zfs/unmount-saved.sh", ["/run/kept"], {
       files,
       programs: { mountpoint: '[ -e "$2/letter" ]', umount },
     });

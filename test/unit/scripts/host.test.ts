@@ -34,7 +34,7 @@ test("read-pve.pl reads files and directories, and does not take an unmounted /e
 
 test("add-vlan-bridge.pl passes the bridge and the tag to Proxmox, and fails with it", () => {
   const files = { "perl/PVE/Network.pm": 'sub PVE::Network::activate_bridge_vlan { die "@_\\n" } 1;' };
-  const { status, stderr } = runScript("guests/network/kernel/add-vlan-bridge.pl", ["vmbr0", "7"], { files });
+  const { status, stderr } = runScript("guest-network/kernel/add-vlan-bridge.pl", ["vmbr0", "7"], { files });
   expect([status === 0, stderr]).toEqual([false, "vmbr0 7\n"]);
 });
 

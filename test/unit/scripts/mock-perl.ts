@@ -4,7 +4,7 @@ import { tmpdir } from "node:os";
 import { dirname, join } from "node:path";
 import { PERL_FILES } from "../../../lab/pve/install.ts";
 import { CHECK_NO_QUORUM } from "../../../src/host/programs.ts";
-import { MODULE_DIR } from "../../../src/model/no-quorum/module.ts";
+import { MODULE_DIR } from "../../../src/quorum/no-quorum/module.ts";
 
 export const PVE = "/usr/share/perl5/PVE";
 export const HOOK = "/usr/share/lxc/hooks/lxc-pve-prestart-hook";

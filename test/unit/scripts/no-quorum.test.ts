@@ -2,7 +2,7 @@ import { describe, expect, test } from "bun:test";
 import { rmSync } from "node:fs";
 import { join } from "node:path";
 import { projectDir } from "../../../lab/paths.ts";
-import { MODULE_DIR, withModule } from "../../../src/model/no-quorum/module.ts";
+import { MODULE_DIR, withModule } from "../../../src/quorum/no-quorum/module.ts";
 import { HOOK, PerlHost, PVE } from "./mock-perl.ts";
 
 const LIST = `${MODULE_DIR}/guests`;

@@ -1,7 +1,7 @@
 import { expect, test } from "bun:test";
+import { readLoginProblems } from "../../../src/cluster/access/root-login.ts";
+import { brokenRules } from "../../../src/cluster/access/sshd-rules.ts";
 import type { Reader } from "../../../src/host/host.ts";
-import { readLoginProblems } from "../../../src/model/access/root-login.ts";
-import { brokenRules } from "../../../src/model/access/sshd-rules.ts";
 import { runScript } from "./sandbox.ts";
 
 const [MAIN, DROP_IN] = ["etc/ssh/sshd_config", "etc/ssh/sshd_config.d/10.conf"];

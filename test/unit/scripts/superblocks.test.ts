@@ -40,7 +40,7 @@ type Place = (typeof PLACES)[keyof typeof PLACES];
 /** `live` are the node's other devices. A search of blkid sees only those, and never this machine's. */
 function mount(name: Name, place: Place, live: readonly Name[] = [name], programs: Setup["programs"] = {}) {
   const others = live.map((one) => imageOf(one)).join(" ");
-  const { status, stdout, calls } = runScript("model/disks/mount-disk.sh", place.args, {
+  const { status, stdout, calls } = runScript("storage/mount-disk.sh", place.args, {
     files: { "dev/pve/other": "", "dev/zvol/a/clone": "" },
     prelude: `ln -sf ${imageOf(name, place.offset)} ${place.device}\nexport REAL=${BLKID}\n`,
     programs: {

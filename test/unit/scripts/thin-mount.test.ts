@@ -5,7 +5,7 @@ const ARGS = ["/dev/pve/clone", "/run/saved/clone"];
 
 /** The disk has FAT in its first partition, and a volume group in its second. */
 function mount(programs: Setup["programs"]) {
-  const { stdout, calls } = runScript("model/disks/mount-disk.sh", [...ARGS, ""], {
+  const { stdout, calls } = runScript("storage/mount-disk.sh", [...ARGS, ""], {
     files: { "dev/pve/clone": "" },
     programs: {
       partx: "echo 1 2 4; echo 2 6 8",
@@ -47,7 +47,7 @@ test.each([
   ['rm "$1/letter"', 0],
   ["exit 32", 32],
 ])("loop devices are detached only after the unmount (%s)", (umount, status) => {
-  const result = runScript("model/disks/thin/unmount-volume.sh", ARGS, {
+  const result = runScript("storage/thin/unmount-volume.sh", ARGS, {
     files: { "run/saved/clone-part1/letter": "" },
     programs: { mountpoint: '[ -e "$2/letter" ]', umount, losetup: "echo /dev/loop7" },
   });

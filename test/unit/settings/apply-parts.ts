@@ -1,5 +1,5 @@
 import { expect } from "bun:test";
-import type { Part } from "../../../src/model/parts/part.ts";
+import type { Part } from "../../../src/parts/part.ts";
 import { type ApplyOptions, applySettings } from "../../../src/settings/apply.ts";
 import type { Simulator } from "../../sim/simulator.ts";
 

@@ -1,10 +1,10 @@
 import { expect, test } from "bun:test";
 import { diagnoseCluster, repairCluster } from "../../../src/health/doctor.ts";
-import { SECRETS_STATE, SETTINGS_STATE } from "../../../src/model/records/settings.ts";
-import { SETTINGS } from "../../../src/model/settings/keys.ts";
-import { writeSettings } from "../../../src/model/settings/settings.ts";
 import { applyNow, changeSetting } from "../../../src/settings/change.ts";
 import { listSettings, readKnownSettings, settingLines } from "../../../src/settings/list.ts";
+import { SECRETS_STATE, SETTINGS_STATE } from "../../../src/state/records/settings.ts";
+import { SETTINGS } from "../../../src/state/settings/keys.ts";
+import { writeSettings } from "../../../src/state/settings/settings.ts";
 import { OLDEST_PEER } from "../../../src/version.ts";
 import { type Simulator, simulate } from "../../sim/simulator.ts";
 

@@ -8,14 +8,14 @@ import { expect, test } from "bun:test";
 import { basename, join } from "node:path";
 import { Glob } from "bun";
 import { projectDir } from "../../../lab/paths.ts";
-import { readerProbes } from "../../../src/health/monitor/reader.ts";
 import { CONTROL_ADDRESSES, LIST_REPLICATED_LVS } from "../../../src/host/programs.ts";
-import { RESTORE_POINTS } from "../../../src/model/settings/keys.ts";
+import { readerProbes } from "../../../src/monitor/reader.ts";
 import { THIN_JOBS_FILE } from "../../../src/pve/files/job-files.ts";
+import { RESTORE_POINTS } from "../../../src/state/settings/keys.ts";
 import { acceptDefaults, TWO_SITES } from "../../everyday/simulated.ts";
 import { meters } from "../../sim/meter.ts";
 import { simulate } from "../../sim/simulator.ts";
-import { set, timer } from "../guests/restore/scheduled/on-simulator.ts";
+import { set, timer } from "../restore/scheduled/on-simulator.ts";
 
 const ASKS_NO_DISK = /^(?:corosync-\w+|ip|pgrep|ping|systemctl (?:show|is-active)|tailscale|tc)(?: |$)/;
 const READS_SYSTEM_DISK =

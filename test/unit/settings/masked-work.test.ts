@@ -1,21 +1,21 @@
 /* Work that needs a masked unit is refused or left out before it changes anything. */
 
 import { expect, test } from "bun:test";
-import { replacedDisksPart } from "../../../src/guests/unreplicated/deleted/part.ts";
-import { comparePass } from "../../../src/guests/unreplicated/holds.ts";
+import { replacedDisksPart } from "../../../src/failover/unreplicated/deleted/part.ts";
+import { comparePass } from "../../../src/failover/unreplicated/holds.ts";
 import { unitPath } from "../../../src/host/unit.ts";
 import { shapeNodes } from "../../../src/links/bandwidth/apply.ts";
 import { SHAPER_SERVICE, SHAPER_WATCH } from "../../../src/links/bandwidth/shaper.ts";
 import { armGuard } from "../../../src/membership/rollback/arm.ts";
-import { BOOT_TIMER, GUARD_SERVICE, GUARD_TIMER } from "../../../src/model/records/join-guard.ts";
-import { COMPARE_UNIT } from "../../../src/model/records/protection.ts";
-import { readSettings } from "../../../src/model/settings/settings.ts";
 import { withHaDisarmed } from "../../../src/pve/ha/disarm.ts";
+import { COMPARE_UNIT } from "../../../src/state/records/hold-units.ts";
+import { BOOT_TIMER, GUARD_SERVICE, GUARD_TIMER } from "../../../src/state/records/join-guard.ts";
+import { readSettings } from "../../../src/state/settings/settings.ts";
 import { simulateJoins } from "../../sim/programs/join.ts";
 import { isActive, isMasked, maskUnit } from "../../sim/programs/systemd.ts";
 import { POOL } from "../../sim/programs/zfs.ts";
 import { simulate } from "../../sim/simulator.ts";
-import { errorOf, failover, failPve1 } from "../guests/failover/on-simulator.ts";
+import { errorOf, failover, failPve1 } from "../failover/on-simulator.ts";
 
 test.each([GUARD_SERVICE, GUARD_TIMER, BOOT_TIMER])("the join guard is not armed over a mask of %s", (unit) =>
   simulate({ nodes: 2, standalone: 1 }, async (sim) => {

@@ -1,15 +1,15 @@
 import { expect, test } from "bun:test";
-import { disableNetwork } from "../../../src/guests/network/disable.ts";
-import { SERVICE } from "../../../src/guests/replication/queue.ts";
+import { disableNetwork } from "../../../src/guest-network/disable.ts";
 import { diagnose } from "../../../src/health/diagnose.ts";
 import { startService } from "../../../src/host/service.ts";
 import { unitPath } from "../../../src/host/unit.ts";
-import { maskProblem } from "../../../src/model/parts/masks.ts";
-import { protectionPart } from "../../../src/model/parts/protection.ts";
-import { partSteps } from "../../../src/model/parts/steps.ts";
-import { startAfterUpdate } from "../../../src/model/parts/timer.ts";
-import { SCRIPT_PATH } from "../../../src/model/records/protection.ts";
-import { PERMANENT_UNITS } from "../../../src/model/registry/units.ts";
+import { protectionPart } from "../../../src/parts/holds.ts";
+import { maskProblem } from "../../../src/parts/masks.ts";
+import { partSteps } from "../../../src/parts/steps.ts";
+import { startAfterUpdate } from "../../../src/parts/timer.ts";
+import { SERVICE } from "../../../src/replication/queue.ts";
+import { SCRIPT_PATH } from "../../../src/state/records/hold-units.ts";
+import { PERMANENT_UNITS } from "../../../src/state/registry/units.ts";
 import { setStartMode, storeSettings } from "../../sim/isolated-boot.ts";
 import { addRouter } from "../../sim/programs/routers.ts";
 import {
@@ -21,7 +21,7 @@ import {
   replaceProgram,
 } from "../../sim/programs/systemd.ts";
 import { type Simulator, simulate } from "../../sim/simulator.ts";
-import { failover } from "../guests/failover/on-simulator.ts";
+import { failover } from "../failover/on-simulator.ts";
 
 const SITES = { sites: [["pve1"], ["pve2"]], nodes: 2 };
 const PERMANENT = PERMANENT_UNITS.flatMap(({ names }) => names);

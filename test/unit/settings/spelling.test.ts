@@ -1,17 +1,17 @@
 import { expect, test } from "bun:test";
 import { keyAndValue } from "../../../src/commands/config.ts";
 import { longTime, timeSpan } from "../../../src/format.ts";
-import { replicateAutomatically } from "../../../src/guests/replication/replicate.ts";
-import { REPLICATE_WINDOW, SETTINGS } from "../../../src/model/settings/keys.ts";
-import { readSettings, writeSettings } from "../../../src/model/settings/settings.ts";
-import { storedText } from "../../../src/model/settings/spelling.ts";
-import { formatRate } from "../../../src/model/uplinks.ts";
+import { replicateAutomatically } from "../../../src/replication/replicate.ts";
 import { changeSetting } from "../../../src/settings/change.ts";
 import { listSettings, settingLines } from "../../../src/settings/list.ts";
 import { SWITCHES } from "../../../src/settings/switches.ts";
+import { REPLICATE_WINDOW, SETTINGS } from "../../../src/state/settings/keys.ts";
+import { readSettings, writeSettings } from "../../../src/state/settings/settings.ts";
+import { storedText } from "../../../src/state/settings/spelling.ts";
+import { formatRate } from "../../../src/state/uplinks.ts";
 import { simulate } from "../../sim/simulator.ts";
 import { LEAVES, parse } from "../cli/parse.ts";
-import { replicate } from "../guests/replication/simulated.ts";
+import { replicate } from "../replication/simulated.ts";
 
 function settingOf(key: string) {
   const setting = [...SETTINGS, ...SWITCHES].find((one) => one.key === key);

@@ -1,8 +1,8 @@
 import { expect, spyOn, test } from "bun:test";
 import { SETUP_CHOICES } from "../../../scripts/setup-choices.ts";
-import * as notify from "../../../src/health/monitor/notify.ts";
-import { readSettings } from "../../../src/model/settings/settings.ts";
+import * as notify from "../../../src/monitor/notify.ts";
 import { SWITCHES } from "../../../src/settings/switches.ts";
+import { readSettings } from "../../../src/state/settings/settings.ts";
 import { DEFAULT_STORAGES, EMPTY_HOST, loadHome } from "../../sim/homes.ts";
 import { simulate } from "../../sim/simulator.ts";
 import { newOwner, prepareSetup, typeSetup } from "./typed.ts";

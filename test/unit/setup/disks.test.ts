@@ -1,15 +1,15 @@
 /** What `setup` and `doctor --fix` offer to change about disks and pools. */
 
 import { expect, test } from "bun:test";
-import { listReplicas } from "../../../src/guests/index.ts";
 import { diagnoseCluster, repairCluster } from "../../../src/health/doctor.ts";
+import { listReplicas } from "../../../src/replication/index.ts";
 import { STAGES } from "../../../src/setup/setup.ts";
 import { DEFAULT_STORAGES, type Home, loadHome, runsWithOwnData } from "../../sim/homes.ts";
 import { configOn } from "../../sim/programs/guests.ts";
 import { killAtEachChange, type Simulator, simulate } from "../../sim/simulator.ts";
 import { createLv } from "../../sim/thin-pools.ts";
-import { failing, user } from "../guests/failover/on-simulator.ts";
-import { auto } from "../guests/replication/auto/simulated.ts";
+import { failing, user } from "../failover/on-simulator.ts";
+import { auto } from "../replication/auto/simulated.ts";
 import { afterSetup, loseHome } from "./home-story.ts";
 import { owner, runSetup, setupWork } from "./simulated.ts";
 

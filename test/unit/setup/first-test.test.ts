@@ -1,15 +1,15 @@
 /** The test failover that follows an initial sync for which `setup` does not wait. */
 
 import { expect, spyOn, test } from "bun:test";
-import * as notify from "../../../src/health/monitor/notify.ts";
-import { readStatus } from "../../../src/health/overview.ts";
+import * as notify from "../../../src/monitor/notify.ts";
+import { readStatus } from "../../../src/status/overview.ts";
 import { addLivedInGuest, setPoolSize } from "../../sim/churn.ts";
 import { Monitors } from "../../sim/monitors.ts";
 import { simulateLinks } from "../../sim/programs/links.ts";
 import { serveDashboards } from "../../sim/programs/monitor.ts";
 import { type Simulator, simulate } from "../../sim/simulator.ts";
 import { limitUplinks } from "../../sim/uplink.ts";
-import { shell } from "../guests/replication/auto/simulated.ts";
+import { shell } from "../replication/auto/simulated.ts";
 import { owner, setupWork } from "./simulated.ts";
 import { newOwner, prepareSetup, typeSetup } from "./typed.ts";
 

@@ -1,18 +1,20 @@
 /** Whether a guest with a static address can be reached after a failover, from the first paste to the failback. */
 
 import { expect, spyOn, test } from "bun:test";
-import { enableNetwork, listReplicas, testFailovers } from "../../../src/guests/index.ts";
-import { listLines } from "../../../src/guests/replication/list-lines.ts";
-import * as notify from "../../../src/health/monitor/notify.ts";
-import { readStatus } from "../../../src/health/overview.ts";
+import { testFailovers } from "../../../src/failover/index.ts";
+import { enableNetwork } from "../../../src/guest-network/index.ts";
 import type { Guide } from "../../../src/host/ui.ts";
+import * as notify from "../../../src/monitor/notify.ts";
+import { listReplicas } from "../../../src/replication/index.ts";
+import { listLines } from "../../../src/replication/list-lines.ts";
 import type { TailnetAdmin } from "../../../src/setup/stage.ts";
+import { readStatus } from "../../../src/status/overview.ts";
 import { macOf } from "../../sim/cards.ts";
 import { advertisersOf, plugsOf } from "../../sim/guest-network.ts";
 import { Monitors } from "../../sim/monitors.ts";
 import { type Simulator, simulate } from "../../sim/simulator.ts";
-import { failover, OPTIONS } from "../guests/failover/on-simulator.ts";
-import { migration } from "../guests/migrate/simulated.ts";
+import { failover, OPTIONS } from "../failover/on-simulator.ts";
+import { migration } from "../migrate/simulated.ts";
 import { owner, runSetup } from "./simulated.ts";
 import { newOwner, prepareSetup, typeSetup } from "./typed.ts";
 

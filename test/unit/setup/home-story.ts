@@ -1,12 +1,12 @@
 /** The owner of a lived-in home adds an empty host at another site, presses Enter through `setup`, and loses the home. */
 
 import { spyOn } from "bun:test";
-import type { FailoverResult } from "../../../src/guests/failover/failover.ts";
-import * as notify from "../../../src/health/monitor/notify.ts";
+import type { FailoverResult } from "../../../src/failover/failover.ts";
+import * as notify from "../../../src/monitor/notify.ts";
 import { untilIdle } from "../../sim/days.ts";
 import { EMPTY_HOST, type Home, type HomeGuest, loadHome, runsWithOwnData } from "../../sim/homes.ts";
 import { type Simulator, simulate } from "../../sim/simulator.ts";
-import { failover } from "../guests/failover/on-simulator.ts";
+import { failover } from "../failover/on-simulator.ts";
 import { newOwner, prepareSetup, typeSetup } from "./typed.ts";
 
 const LAYOUT = { nodes: 0, standalone: 2, storage: "thin", sites: [["pve1"], ["pve2"]] } as const;

@@ -3,7 +3,7 @@
 import { expect, test } from "bun:test";
 import { HOME_NAMES, readHome } from "../../sim/homes.ts";
 import { parsedOn } from "../../sim/programs/guest-tasks.ts";
-import { failback } from "../guests/failback/simulated.ts";
+import { failback } from "../failover/failback/simulated.ts";
 import { afterSetup, loseHome, passNight, returnHome, type Story } from "./home-story.ts";
 
 /** The guests whose system disk is on LVM-thin, without the router and the templates. */

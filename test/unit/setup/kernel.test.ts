@@ -2,7 +2,7 @@
 
 import { expect, test } from "bun:test";
 import { BACKUPS } from "../../../src/host/host.ts";
-import { TRIAL_STATE } from "../../../src/model/records/upgrade.ts";
+import { TRIAL_STATE } from "../../../src/state/records/upgrade.ts";
 import { thinObstacles } from "../../../src/storage-tools/lvm/support.ts";
 import { asInstalled, enabledComponents, giveSources } from "../../sim/programs/repositories.ts";
 import { kernelOf, NEXT_PIN, offerKernel, PENDING, PIN } from "../../sim/programs/upgrade.ts";

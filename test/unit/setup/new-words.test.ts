@@ -1,8 +1,8 @@
 import { expect, test } from "bun:test";
-import { listReplicas } from "../../../src/guests/replication/list.ts";
-import { readStatus } from "../../../src/health/overview.ts";
+import { listReplicas } from "../../../src/replication/list.ts";
+import { readStatus } from "../../../src/status/overview.ts";
 import { DEFAULT_STORAGES, EMPTY_HOST, runsWithOwnData } from "../../sim/homes.ts";
-import { rehearse } from "../guests/failover/backed-up.ts";
+import { rehearse } from "../failover/backed-up.ts";
 import { afterSetup, loseHome } from "./home-story.ts";
 
 /** Both hosts allow only the content types of Proxmox VE 9.3. */

@@ -1,16 +1,17 @@
 /** One table of unusual guests. Every command has to say the same about each, and every advised command has to help. */
 
 import { expect, test } from "bun:test";
-import { listReplicas, testFailovers } from "../../../src/guests/index.ts";
-import { watchProtection } from "../../../src/health/monitor/protection.ts";
-import { readGuestFacts, siteStatus } from "../../../src/health/site-status.ts";
+import { CONFIG_PROBES } from "../../../src/cluster/guests/guest-configs.ts";
+import { testFailovers } from "../../../src/failover/index.ts";
 import { gather } from "../../../src/host/gather.ts";
-import { CONFIG_PROBES } from "../../../src/model/guests/guest-configs.ts";
-import { NODE_PROBES } from "../../../src/model/placement/node-facts.ts";
+import { watchProtection } from "../../../src/monitor/protection.ts";
+import { NODE_PROBES } from "../../../src/placement/node-facts.ts";
+import { listReplicas } from "../../../src/replication/index.ts";
+import { readGuestFacts, siteStatus } from "../../../src/status/site-status.ts";
 import { runAdvice } from "../../sim/advice.ts";
 import { DEFAULT_STORAGES, type Home } from "../../sim/homes.ts";
 import type { Simulator } from "../../sim/simulator.ts";
-import { replicate } from "../guests/replication/simulated.ts";
+import { replicate } from "../replication/simulated.ts";
 import { afterSetup, loseHome } from "./home-story.ts";
 
 type Step = "replica" | "partial-replica" | "none";

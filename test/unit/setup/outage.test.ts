@@ -1,7 +1,7 @@
 import { expect, test } from "bun:test";
 import { outageLines } from "../../../src/health/figures/lines.ts";
-import { readStatus } from "../../../src/health/overview.ts";
 import { outageNotes } from "../../../src/setup/outage.ts";
+import { readStatus } from "../../../src/status/overview.ts";
 import { type Layout, type Simulator, simulate } from "../../sim/simulator.ts";
 
 const PAIR: Layout = { nodes: 2, primary: "pve1", namedSites: { home: ["pve1"], parents: ["pve2"] } };

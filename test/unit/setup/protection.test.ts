@@ -1,7 +1,7 @@
 /** What setup says about protection has to be true, before the join and after it. */
 
 import { expect, test } from "bun:test";
-import { switchNetwork } from "../../../src/guests/index.ts";
+import { switchNetwork } from "../../../src/guest-network/index.ts";
 import { protectionAfterJoin } from "../../../src/setup/before-join.ts";
 import { STAGES } from "../../../src/setup/setup.ts";
 import { routesOf } from "../../sim/programs/routes.ts";

@@ -1,8 +1,10 @@
 import { afterAll, beforeEach, expect, spyOn, test } from "bun:test";
 import { UserError } from "../../../src/errors.ts";
-import * as testFailover from "../../../src/guests/test-failover/test-failover.ts";
-import * as notify from "../../../src/health/monitor/notify.ts";
-import { SETTINGS_STATE } from "../../../src/model/records/settings.ts";
+import * as testFailover from "../../../src/failover/test-failover/test-failover.ts";
+import * as notify from "../../../src/monitor/notify.ts";
+import { forSetup } from "../../../src/setup/advice.ts";
+import { STAGES } from "../../../src/setup/setup.ts";
+import { SETTINGS_STATE } from "../../../src/state/records/settings.ts";
 import {
   AUTO_REPLICATE,
   BACKUP_COPIES,
@@ -10,10 +12,8 @@ import {
   REPLICATE_RATE,
   REPLICATE_WINDOW,
   RESTORE_POINTS,
-} from "../../../src/model/settings/keys.ts";
-import { readSettings, writeSettings } from "../../../src/model/settings/settings.ts";
-import { forSetup } from "../../../src/setup/advice.ts";
-import { STAGES } from "../../../src/setup/setup.ts";
+} from "../../../src/state/settings/keys.ts";
+import { readSettings, writeSettings } from "../../../src/state/settings/settings.ts";
 import { addBackupStorage, backUp } from "../../sim/programs/backups.ts";
 import { simulateLinks } from "../../sim/programs/links.ts";
 import { serveDashboards } from "../../sim/programs/monitor.ts";

@@ -1,13 +1,13 @@
 import { expect, test } from "bun:test";
+import { changeSetting } from "../../../src/settings/change.ts";
+import { STAGES } from "../../../src/setup/setup.ts";
 import {
   AUTO_REPLICATE,
   NODE_TRANSFER_LIMIT,
   REPLICATE_RATE,
   TRANSFER_LIMIT,
-} from "../../../src/model/settings/keys.ts";
-import { forNode, readSettings, writeSettings } from "../../../src/model/settings/settings.ts";
-import { changeSetting } from "../../../src/settings/change.ts";
-import { STAGES } from "../../../src/setup/setup.ts";
+} from "../../../src/state/settings/keys.ts";
+import { forNode, readSettings, writeSettings } from "../../../src/state/settings/settings.ts";
 import { simulateLinks } from "../../sim/programs/links.ts";
 import { type Layout, type Simulator, simulate } from "../../sim/simulator.ts";
 import { owner, runSetup, setupWork } from "./simulated.ts";

@@ -1,10 +1,10 @@
 /** The whole command on two default installations, with the screen that the owner sees. */
 
 import { expect, spyOn, test } from "bun:test";
-import * as notify from "../../../src/health/monitor/notify.ts";
-import { readStatus } from "../../../src/health/overview.ts";
 import { leaveCluster } from "../../../src/membership/leave/leave.ts";
 import { undo } from "../../../src/membership/up/undo.ts";
+import * as notify from "../../../src/monitor/notify.ts";
+import { readStatus } from "../../../src/status/overview.ts";
 import { commandsUnder } from "../../manual/blocks.ts";
 import { type Simulator, simulate } from "../../sim/simulator.ts";
 import type { SimNode } from "../../sim/world.ts";

@@ -1,5 +1,5 @@
 import { test } from "bun:test";
-import { openCluster } from "../../../src/model/cluster.ts";
+import { openCluster } from "../../../src/cluster/cluster.ts";
 import { CONTRACT, type Subject } from "../../sim/contract.ts";
 import { POOL, volumeOn } from "../../sim/programs/zfs.ts";
 import { simulate } from "../../sim/simulator.ts";

@@ -8,7 +8,7 @@ import { historyOf } from "../../sim/histories/seeds.ts";
 import { moveConfig } from "../../sim/programs/guests.ts";
 import { simulate } from "../../sim/simulator.ts";
 import { createLv, lvsOn } from "../../sim/thin-pools.ts";
-import { failover } from "../guests/failover/on-simulator.ts";
+import { failover } from "../failover/on-simulator.ts";
 
 const FOUND: Record<string, History> = {
   "a guest that was moved to its replica by hand runs again after the advice of doctor": {

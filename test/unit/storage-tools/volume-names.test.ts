@@ -1,5 +1,5 @@
 import { expect, test } from "bun:test";
-import { savedName } from "../../../src/model/disks/names.ts";
+import { savedName } from "../../../src/storage/names.ts";
 import { guestOfDisk, parseVolume } from "../../../src/storage-tools/volume-names.ts";
 
 test("the name of saved data gives back its record and its disk", () => {

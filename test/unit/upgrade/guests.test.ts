@@ -1,5 +1,5 @@
 import { describe, expect } from "bun:test";
-import { PLANNED_ABSENCE_FILE } from "../../../src/model/records/planned-absence.ts";
+import { PLANNED_ABSENCE_FILE } from "../../../src/state/records/planned-absence.ts";
 import { startGuest } from "../../sim/programs/guests.ts";
 import { HA_RESOURCES } from "../../sim/programs/ha.ts";
 import { offerKernel, offerPackage, REBOOT_REQUIRED, reboot } from "../../sim/programs/upgrade.ts";

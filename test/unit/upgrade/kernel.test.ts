@@ -1,5 +1,5 @@
 import { describe, expect } from "bun:test";
-import { TRIAL_STATE, UPGRADE_RECORD } from "../../../src/model/records/upgrade.ts";
+import { TRIAL_STATE, UPGRADE_RECORD } from "../../../src/state/records/upgrade.ts";
 import {
   kernelOf,
   LOADER,

@@ -1,6 +1,6 @@
 import { describe, expect, spyOn } from "bun:test";
 import * as program from "../../../src/host/program.ts";
-import { BANDWIDTH_FILE } from "../../../src/model/records/bandwidth.ts";
+import { BANDWIDTH_FILE } from "../../../src/state/records/bandwidth.ts";
 import { replaceProgram } from "../../sim/programs/systemd.ts";
 import { lan, offerPackage, REBOOT_REQUIRED } from "../../sim/programs/upgrade.ts";
 import type { Simulator } from "../../sim/simulator.ts";

@@ -1,5 +1,5 @@
 import { describe, expect } from "bun:test";
-import { PLANNED_ABSENCE_FILE } from "../../../src/model/records/planned-absence.ts";
+import { PLANNED_ABSENCE_FILE } from "../../../src/state/records/planned-absence.ts";
 import { offerKernel, offerPackage } from "../../sim/programs/upgrade.ts";
 import type { Simulator } from "../../sim/simulator.ts";
 import {

@@ -1,5 +1,5 @@
 import { afterEach, describe, expect, mock, test } from "bun:test";
-import { UPGRADE_RECORD } from "../../../src/model/records/upgrade.ts";
+import { UPGRADE_RECORD } from "../../../src/state/records/upgrade.ts";
 import { upgradeCluster } from "../../../src/upgrade/upgrade.ts";
 import { isActive } from "../../sim/programs/systemd.ts";
 import { kernelOf, LOADER, NEW_KERNEL, PENDING } from "../../sim/programs/upgrade.ts";

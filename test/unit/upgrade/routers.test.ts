@@ -1,5 +1,5 @@
 import { expect, test } from "bun:test";
-import { WAIT_TAG } from "../../../src/model/records/no-quorum.ts";
+import { WAIT_TAG } from "../../../src/state/records/no-quorum.ts";
 import { setStartMode, storeSettings } from "../../sim/isolated-boot.ts";
 import { UNFIT_AFTER_UPDATE } from "../../sim/programs/no-quorum.ts";
 import { addRouter } from "../../sim/programs/routers.ts";

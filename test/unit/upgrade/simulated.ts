@@ -3,7 +3,7 @@ import { UserError } from "../../../src/errors.ts";
 import * as interrupt from "../../../src/host/interrupt.ts";
 import type { RunResult } from "../../../src/host/run.ts";
 import { usableState } from "../../../src/host/state-file.ts";
-import { UPGRADE_RECORD, UPGRADE_STATE } from "../../../src/model/records/upgrade.ts";
+import { UPGRADE_RECORD, UPGRADE_STATE } from "../../../src/state/records/upgrade.ts";
 import { type UpgradeOptions, upgradeCluster } from "../../../src/upgrade/upgrade.ts";
 import { LOADER, offerKernel } from "../../sim/programs/upgrade.ts";
 import { type Layout, type Simulator, simulate } from "../../sim/simulator.ts";

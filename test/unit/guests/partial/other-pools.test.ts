@@ -1,17 +1,17 @@
 import { expect, test } from "bun:test";
-import { RESTORE_POINTS } from "../../../../src/model/settings/keys.ts";
 import { parseGuestConfig } from "../../../../src/pve/guests/config.ts";
+import { RESTORE_POINTS } from "../../../../src/state/settings/keys.ts";
 import { createVolumes } from "../../../sim/furnish.ts";
 import { type GuestSpec, type Simulator, simulate } from "../../../sim/simulator.ts";
 import { STORAGES } from "../../../sim/storage-config.ts";
 import { findVolume } from "../../../sim/storages.ts";
 import { addThinStorage } from "../../../sim/thin-pools.ts";
-import { failback } from "../failback/simulated.ts";
-import { disabledJobs, failover, records } from "../failover/on-simulator.ts";
-import { on } from "../failover/on-thin.ts";
-import { bringBack, failOverFrom } from "../migrate/failed-over.ts";
-import { set, timer } from "../restore/scheduled/on-simulator.ts";
-import { byHand, dataOf, pointsOf, restoring } from "../restore/with-points.ts";
+import { failback } from "../../failover/failback/simulated.ts";
+import { disabledJobs, failover, records } from "../../failover/on-simulator.ts";
+import { on } from "../../failover/on-thin.ts";
+import { bringBack, failOverFrom } from "../../migrate/failed-over.ts";
+import { set, timer } from "../../restore/scheduled/on-simulator.ts";
+import { byHand, dataOf, pointsOf, restoring } from "../../restore/with-points.ts";
 import { textOf } from "./home.ts";
 
 const SPACE = { totalBytes: 2 ** 40, otherBytes: 0 };

@@ -1,11 +1,11 @@
 import { expect } from "bun:test";
-import { readAllVersions } from "../../../../src/model/versions/list.ts";
+import { readAllVersions } from "../../../../src/versions/list.ts";
 import type { Simulator } from "../../../sim/simulator.ts";
 import { lvsOn } from "../../../sim/thin-pools.ts";
+import { failback } from "../../failover/failback/simulated.ts";
+import { DAY_MS, skip, timer } from "../../restore/scheduled/on-simulator.ts";
+import { dataOf, restoring } from "../../restore/with-points.ts";
 import { loseHome, returnHome } from "../../setup/home-story.ts";
-import { failback } from "../failback/simulated.ts";
-import { DAY_MS, skip, timer } from "../restore/scheduled/on-simulator.ts";
-import { dataOf, restoring } from "../restore/with-points.ts";
 import { belongingsOf, homeWith, it, textOf } from "./home.ts";
 
 const HOME = homeWith();

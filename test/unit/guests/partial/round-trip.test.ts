@@ -1,8 +1,8 @@
 import { expect } from "bun:test";
-import { ADJUSTMENTS_FILE } from "../../../../src/model/records/adjustments.ts";
+import { ADJUSTMENTS_FILE } from "../../../../src/state/records/adjustments.ts";
 import { readHome } from "../../../sim/homes.ts";
+import { failback } from "../../failover/failback/simulated.ts";
 import { loseHome, returnHome, type Story } from "../../setup/home-story.ts";
-import { failback } from "../failback/simulated.ts";
 import { belongingsOf, expectNoAdviceToDelete, GUESTS, homeWith, it, skipping } from "./home.ts";
 
 /** Loses the home with unreplicated writes, and brings it back. Returns what the guests had there. */

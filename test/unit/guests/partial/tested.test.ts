@@ -1,8 +1,8 @@
 import { expect } from "bun:test";
 import { parseState } from "../../../../src/host/state-file.ts";
-import { readTestFailovers } from "../../../../src/model/records/failover-file.ts";
-import { TESTS_STATE } from "../../../../src/model/records/scheduled-tests.ts";
-import { DAY_MS, skip } from "../restore/scheduled/on-simulator.ts";
+import { readTestFailovers } from "../../../../src/state/records/failover-file.ts";
+import { TESTS_STATE } from "../../../../src/state/records/scheduled-tests.ts";
+import { DAY_MS, skip } from "../../restore/scheduled/on-simulator.ts";
 import { belongingsOf, GUESTS, homeWith, it } from "./home.ts";
 
 const HOME = homeWith();

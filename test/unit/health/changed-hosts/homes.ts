@@ -1,10 +1,10 @@
 import { expect, test } from "bun:test";
+import type { Cluster } from "../../../../src/cluster/cluster.ts";
 import { CHECKS, diagnose } from "../../../../src/health/diagnose.ts";
 import { diagnoseCluster, repairCluster } from "../../../../src/health/doctor.ts";
 import type { Finding } from "../../../../src/health/finding.ts";
 import type { Ui } from "../../../../src/host/ui.ts";
 import { setPlannedAbsence } from "../../../../src/membership/planned-absence.ts";
-import type { Cluster } from "../../../../src/model/cluster.ts";
 import { playHostNetworks } from "../../../sim/programs/host-networks.ts";
 import { type Layout, type Simulator, simulate } from "../../../sim/simulator.ts";
 

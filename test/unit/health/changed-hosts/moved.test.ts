@@ -1,17 +1,17 @@
 /** A node that returns behind another router and under another public address may have been stolen. */
 
 import { expect } from "bun:test";
+import type { Cluster } from "../../../../src/cluster/cluster.ts";
 import { obstacleOf } from "../../../../src/errors.ts";
-import { readStatus } from "../../../../src/health/overview.ts";
-import type { Cluster } from "../../../../src/model/cluster.ts";
-import { driver } from "../../../../src/model/disks/disks.ts";
-import { NODE_LOCATIONS_STATE } from "../../../../src/model/records/node-locations.ts";
+import { NODE_LOCATIONS_STATE } from "../../../../src/state/records/node-locations.ts";
+import { readStatus } from "../../../../src/status/overview.ts";
+import { driver } from "../../../../src/storage/disks.ts";
 import { connectTo } from "../../../sim/programs/host-networks.ts";
 import { pathsOf } from "../../../sim/programs/paths.ts";
 import type { Simulator } from "../../../sim/simulator.ts";
 import { type Site, siteOf } from "../../../sim/world.ts";
-import { failover } from "../../guests/failover/on-simulator.ts";
-import { migration } from "../../guests/migrate/simulated.ts";
+import { failover } from "../../failover/on-simulator.ts";
+import { migration } from "../../migrate/simulated.ts";
 import { alerts, idsOf, mark, only, PAIR, settle, story, timer } from "./homes.ts";
 
 const NEW_ROUTER = { gatewayMac: "3c:a6:2f:00:00:01" };

@@ -2,13 +2,13 @@
 
 import { expect, test } from "bun:test";
 import { diagnoseCluster } from "../../../../src/health/doctor.ts";
-import { DELETED_SETTINGS, SETTINGS_STATE } from "../../../../src/model/records/settings.ts";
-import { RESTORE_POINTS } from "../../../../src/model/settings/keys.ts";
-import { readVersions } from "../../../../src/model/versions/list.ts";
+import { DELETED_SETTINGS, SETTINGS_STATE } from "../../../../src/state/records/settings.ts";
+import { RESTORE_POINTS } from "../../../../src/state/settings/keys.ts";
+import { readVersions } from "../../../../src/versions/list.ts";
 import { runAdvice } from "../../../sim/advice.ts";
 import { alertsOf, livedInPair, passDays } from "../../../sim/churn.ts";
 import type { Simulator } from "../../../sim/simulator.ts";
-import { set } from "../../guests/restore/scheduled/on-simulator.ts";
+import { set } from "../../restore/scheduled/on-simulator.ts";
 
 const FILE = SETTINGS_STATE.path;
 

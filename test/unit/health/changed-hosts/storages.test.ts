@@ -2,8 +2,8 @@
 
 import { expect, test } from "bun:test";
 import { diagnoseCluster } from "../../../../src/health/doctor.ts";
-import { BACKUP_COPIES_STATE } from "../../../../src/model/records/backup-copies.ts";
 import { readStorageUsage } from "../../../../src/pve/storage-usage.ts";
+import { BACKUP_COPIES_STATE } from "../../../../src/state/records/backup-copies.ts";
 import { alertsOf, livedInPair, passDays } from "../../../sim/churn.ts";
 import { serveStorage } from "../../../sim/programs/network-storages.ts";
 import { type Simulator, simulate } from "../../../sim/simulator.ts";

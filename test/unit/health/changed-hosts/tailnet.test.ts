@@ -1,8 +1,8 @@
 import { expect, test } from "bun:test";
 import { join } from "node:path";
 import { projectDir } from "../../../../lab/paths.ts";
+import type { HostCondition } from "../../../../src/cluster/inspection/host-condition.ts";
 import { diagnose } from "../../../../src/health/diagnose.ts";
-import type { HostCondition } from "../../../../src/model/inspection/host-condition.ts";
 import { parseCertificate } from "../../../../src/pve/web-certificate.ts";
 import { parseServedNames, WEB_TARGET } from "../../../../src/tailnet/cli/serve.ts";
 import { hostNetwork } from "../../../sim/programs/host-networks.ts";

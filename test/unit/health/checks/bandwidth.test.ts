@@ -1,9 +1,9 @@
 import { describe, expect, test } from "bun:test";
+import type { InspectedNode } from "../../../../src/cluster/inspection/inspected.ts";
 import { bandwidthChecks } from "../../../../src/health/checks/bandwidth.ts";
 import { diagnose } from "../../../../src/health/diagnose.ts";
 import { wantedShaper } from "../../../../src/links/bandwidth/shaper.ts";
-import type { InspectedNode } from "../../../../src/model/inspection/inspected.ts";
-import { NO_UPLINKS, parseRouter, withMeasured } from "../../../../src/model/uplinks.ts";
+import { NO_UPLINKS, parseRouter, withMeasured } from "../../../../src/state/uplinks.ts";
 import { parseStatus } from "../../../../src/tailnet/cli/tailnet.ts";
 import { clusterOf } from "../cluster-of.ts";
 

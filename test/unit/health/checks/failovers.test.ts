@@ -1,7 +1,7 @@
 import { expect, test } from "bun:test";
+import type { InspectedNode } from "../../../../src/cluster/inspection/inspected.ts";
 import { diagnose } from "../../../../src/health/diagnose.ts";
-import type { InspectedNode } from "../../../../src/model/inspection/inspected.ts";
-import { decodeFailover, type StoredFailover } from "../../../../src/model/records/failover-format.ts";
+import { decodeFailover, type StoredFailover } from "../../../../src/state/records/failover-format.ts";
 import { clusterOf, OFF, votes } from "../cluster-of.ts";
 
 const FAILOVER: StoredFailover = {

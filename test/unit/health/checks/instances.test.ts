@@ -2,21 +2,14 @@ import { describe, expect, test } from "bun:test";
 import { mkdtemp, rm, symlink } from "node:fs/promises";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import { deleteSavedData } from "../../../../src/guests/unreplicated/saved-data.ts";
+import { deleteSavedData } from "../../../../src/failover/unreplicated/saved-data.ts";
 import { diagnose } from "../../../../src/health/diagnose.ts";
 import { LIST_GUEST_PROCESSES } from "../../../../src/host/programs.ts";
 import { run } from "../../../../src/host/run.ts";
 import { parseGuestProcesses } from "../../../../src/pve/guests/processes.ts";
 import { type Simulator, simulate } from "../../../sim/simulator.ts";
-import {
-  errorOf,
-  failing,
-  failover,
-  failPve1,
-  killBefore,
-  OPTIONS,
-} from "../../guests/failover/on-simulator.ts";
-import { migrate } from "../../guests/migrate/simulated.ts";
+import { errorOf, failing, failover, failPve1, killBefore, OPTIONS } from "../../failover/on-simulator.ts";
+import { migrate } from "../../migrate/simulated.ts";
 import { clusterOf, votes } from "../cluster-of.ts";
 
 async function findings(sim: Simulator) {

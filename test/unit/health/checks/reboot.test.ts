@@ -1,7 +1,7 @@
 import { expect, test } from "bun:test";
+import type { InspectedNode } from "../../../../src/cluster/inspection/inspected.ts";
+import { factsOf } from "../../../../src/cluster/inspection/node-facts.ts";
 import { diagnose } from "../../../../src/health/diagnose.ts";
-import type { InspectedNode } from "../../../../src/model/inspection/inspected.ts";
-import { factsOf } from "../../../../src/model/inspection/node-facts.ts";
 import { parseStatus } from "../../../../src/tailnet/cli/tailnet.ts";
 import { clusterOf } from "../cluster-of.ts";
 

@@ -1,8 +1,8 @@
 import { expect, test } from "bun:test";
+import type { InspectedNode } from "../../../../src/cluster/inspection/inspected.ts";
 import { diagnose } from "../../../../src/health/diagnose.ts";
-import type { InspectedNode } from "../../../../src/model/inspection/inspected.ts";
-import type { SpaceSamples } from "../../../../src/model/records/space-samples.ts";
-import { trendsIn, withSample } from "../../../../src/model/space/trend.ts";
+import { trendsIn, withSample } from "../../../../src/space/trend.ts";
+import type { SpaceSamples } from "../../../../src/state/records/space-samples.ts";
 import { clusterOf } from "../cluster-of.ts";
 
 const find = (pve1: Partial<InspectedNode>) =>

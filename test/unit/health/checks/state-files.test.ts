@@ -1,8 +1,10 @@
 import { describe, expect, test } from "bun:test";
+import { openCluster } from "../../../../src/cluster/cluster.ts";
+import { factsOf } from "../../../../src/cluster/inspection/node-facts.ts";
+import { probesFor } from "../../../../src/cluster/inspection/node-probes.ts";
+import { readMembership } from "../../../../src/cluster/membership.ts";
 import { statusLines } from "../../../../src/commands/status.ts";
-import { readQueue } from "../../../../src/guests/replication/queue.ts";
 import { diagnose } from "../../../../src/health/diagnose.ts";
-import { readStatus } from "../../../../src/health/overview.ts";
 import { openGate } from "../../../../src/host/gate.ts";
 import { type Host, openHost } from "../../../../src/host/host.ts";
 import { noJournal } from "../../../../src/host/log.ts";
@@ -10,21 +12,19 @@ import { readState } from "../../../../src/host/state-file.ts";
 import { readLeaveFacts } from "../../../../src/membership/leave/facts.ts";
 import { runGuard } from "../../../../src/membership/rollback/service.ts";
 import { unfinishedDissolving } from "../../../../src/membership/steps/dissolve-cluster.ts";
-import { openCluster } from "../../../../src/model/cluster.ts";
-import { factsOf } from "../../../../src/model/inspection/node-facts.ts";
-import { probesFor } from "../../../../src/model/inspection/node-probes.ts";
-import { readMembership } from "../../../../src/model/membership.ts";
-import { readUplinks } from "../../../../src/model/records/bandwidth.ts";
-import { readRecords } from "../../../../src/model/records/imports.ts";
+import { readQueue } from "../../../../src/replication/queue.ts";
+import { readUplinks } from "../../../../src/state/records/bandwidth.ts";
+import { readRecords } from "../../../../src/state/records/imports.ts";
 import {
   LAN_RECORD,
   LAN_STATE,
   readLanRecord,
   readLanState,
-} from "../../../../src/model/records/lan-move.ts";
-import { readLeftCluster } from "../../../../src/model/records/left-cluster.ts";
-import { TUNE_STATE } from "../../../../src/model/records/tune.ts";
-import { UPGRADE_STATE } from "../../../../src/model/records/upgrade.ts";
+} from "../../../../src/state/records/lan-move.ts";
+import { readLeftCluster } from "../../../../src/state/records/left-cluster.ts";
+import { TUNE_STATE } from "../../../../src/state/records/tune.ts";
+import { UPGRADE_STATE } from "../../../../src/state/records/upgrade.ts";
+import { readStatus } from "../../../../src/status/overview.ts";
 import { undoPolicy } from "../../../../src/tailnet/api/change-policy.ts";
 import type { ControlPlane } from "../../../../src/tailnet/api/server.ts";
 import { recordedHost } from "../../../recordings/recorded.ts";

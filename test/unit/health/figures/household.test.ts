@@ -2,13 +2,13 @@
 
 import { expect, test } from "bun:test";
 import type { Figures } from "../../../../src/health/figures/schema.ts";
-import { headlineOf } from "../../../../src/health/monitor/page/headline.ts";
-import { readVersions } from "../../../../src/model/versions/list.ts";
+import { headlineOf } from "../../../../src/monitor/page/headline.ts";
+import { readVersions } from "../../../../src/versions/list.ts";
 import { runAdvice } from "../../../sim/advice.ts";
 import { overwrite } from "../../../sim/guest-writes.ts";
 import { thinPoolOn, usageOf } from "../../../sim/thin-pools.ts";
 import { limitUplinks } from "../../../sim/uplink.ts";
-import { failover } from "../../guests/failover/on-simulator.ts";
+import { failover } from "../../failover/on-simulator.ts";
 import { returnHome } from "../../setup/home-story.ts";
 import { dashboardOn, GUESTS, homeWith, household, statusOn, withFuse } from "./stories.ts";
 import { chooseToLeaveOut } from "./views.ts";

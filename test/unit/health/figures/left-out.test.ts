@@ -1,12 +1,12 @@
 /** Data that stays at home counts against its guest until the owner has chosen that. */
 
 import { expect, test } from "bun:test";
-import { LEFT_OUT_STATE } from "../../../../src/model/records/left-out.ts";
+import { LEFT_OUT_STATE } from "../../../../src/state/records/left-out.ts";
 import { typeCommand } from "../../../released/command-line.ts";
 import { setOption } from "../../../sim/programs/guests.ts";
 import { type Simulator, simulate } from "../../../sim/simulator.ts";
-import { failback } from "../../guests/failback/simulated.ts";
-import { failover } from "../../guests/failover/on-simulator.ts";
+import { failback } from "../../failover/failback/simulated.ts";
+import { failover } from "../../failover/on-simulator.ts";
 import { statusOn } from "./stories.ts";
 import { chooseToLeaveOut, commonVerdict } from "./views.ts";
 

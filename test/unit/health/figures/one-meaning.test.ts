@@ -1,11 +1,11 @@
 /** Every view says the same about the homes of test/homes/, and the plain failover does what they say. */
 
 import { expect, test } from "bun:test";
-import { HEARTBEAT_COVERS } from "../../../../src/model/settings/keys.ts";
-import { writeSettings } from "../../../../src/model/settings/settings.ts";
+import { HEARTBEAT_COVERS } from "../../../../src/state/settings/keys.ts";
+import { writeSettings } from "../../../../src/state/settings/settings.ts";
 import { HOME_NAMES, readHome } from "../../../sim/homes.ts";
 import { Monitors } from "../../../sim/monitors.ts";
-import { failover } from "../../guests/failover/on-simulator.ts";
+import { failover } from "../../failover/on-simulator.ts";
 import { afterSetup, passNight } from "../../setup/home-story.ts";
 import { chooseToLeaveOut, commonVerdict } from "./views.ts";
 

@@ -1,18 +1,18 @@
 /** The states that come from facts which are old, missing or at odds with each other. None of them may pass for protection. */
 
 import { expect, test } from "bun:test";
+import type { InspectedCluster, InspectedNode } from "../../../../src/cluster/inspection/inspected.ts";
 import { figuresOf } from "../../../../src/health/figures/figures.ts";
-import { readReport } from "../../../../src/health/monitor/peers.ts";
-import { readGuestFacts } from "../../../../src/health/site-status.ts";
 import { clock } from "../../../../src/host/clock.ts";
-import type { InspectedCluster, InspectedNode } from "../../../../src/model/inspection/inspected.ts";
-import { parseNodeFacts } from "../../../../src/model/placement/node-facts.ts";
-import { RESTORE_POINTS } from "../../../../src/model/settings/keys.ts";
-import { readVersions } from "../../../../src/model/versions/list.ts";
+import { readReport } from "../../../../src/monitor/peers.ts";
+import { parseNodeFacts } from "../../../../src/placement/node-facts.ts";
+import { RESTORE_POINTS } from "../../../../src/state/settings/keys.ts";
+import { readGuestFacts } from "../../../../src/status/site-status.ts";
+import { readVersions } from "../../../../src/versions/list.ts";
 import { runAdvice } from "../../../sim/advice.ts";
 import { type Simulator, simulate } from "../../../sim/simulator.ts";
-import { replicate, untilSynced } from "../../guests/replication/simulated.ts";
-import { set, timer } from "../../guests/restore/scheduled/on-simulator.ts";
+import { replicate, untilSynced } from "../../replication/simulated.ts";
+import { set, timer } from "../../restore/scheduled/on-simulator.ts";
 import { dashboardOn, statusOn } from "./stories.ts";
 
 const PAIR = { nodes: 2, namedSites: { home: ["pve1"], parents: ["pve2"] } };

@@ -1,8 +1,8 @@
 /** Two default hosts in the states that the dashboard and `status` have to explain. Everything is read by the real code. */
 
 import { statusLines } from "../../../../src/commands/status.ts";
-import { clusterView, historyView } from "../../../../src/health/monitor/view.ts";
-import { readStatus } from "../../../../src/health/overview.ts";
+import { clusterView, historyView } from "../../../../src/monitor/view.ts";
+import { readStatus } from "../../../../src/status/overview.ts";
 import { readDashboard } from "../../../released/dashboard.ts";
 import { Routine } from "../../../sim/days.ts";
 import { blocksOfData, grow, overwrite } from "../../../sim/guest-writes.ts";

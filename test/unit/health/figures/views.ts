@@ -1,12 +1,12 @@
 /** Asks every view which guests are protected, and follows the advice that they give. */
 
 import { expect } from "bun:test";
-import { leaveOut } from "../../../../src/guests/replication/leave-out.ts";
-import { readReplicaList } from "../../../../src/guests/replication/list.ts";
-import { listLines } from "../../../../src/guests/replication/list-lines.ts";
 import { diagnoseCluster } from "../../../../src/health/doctor.ts";
 import type { Figures } from "../../../../src/health/figures/schema.ts";
-import { weeklyMessage } from "../../../../src/health/monitor/weekly-message.ts";
+import { weeklyMessage } from "../../../../src/monitor/weekly-message.ts";
+import { leaveOut } from "../../../../src/replication/leave-out.ts";
+import { readReplicaList } from "../../../../src/replication/list.ts";
+import { listLines } from "../../../../src/replication/list-lines.ts";
 import type { Simulator } from "../../../sim/simulator.ts";
 import { dashboardOn, statusOn } from "./stories.ts";
 

@@ -1,15 +1,15 @@
 import { describe, expect, test } from "bun:test";
 import { makeScreen } from "../../../../src/cli/screen.ts";
+import { openCluster } from "../../../../src/cluster/cluster.ts";
 import { closedGate, openGate } from "../../../../src/host/gate.ts";
 import type { Host } from "../../../../src/host/host.ts";
 import { openHost } from "../../../../src/host/host.ts";
 import { noJournal } from "../../../../src/host/log.ts";
 import { planMigration } from "../../../../src/links/bandwidth/migration.ts";
 import { applyShaping } from "../../../../src/links/bandwidth/plan.ts";
-import { openCluster } from "../../../../src/model/cluster.ts";
-import { BANDWIDTH_FILE } from "../../../../src/model/records/bandwidth.ts";
-import { NO_UPLINKS } from "../../../../src/model/uplinks.ts";
 import { goesThroughTunnel } from "../../../../src/pve/datacenter.ts";
+import { BANDWIDTH_FILE } from "../../../../src/state/records/bandwidth.ts";
+import { NO_UPLINKS } from "../../../../src/state/uplinks.ts";
 import { fakeHost } from "../../fake-host.ts";
 
 test.each([

@@ -1,5 +1,5 @@
 import { expect, test } from "bun:test";
-import { failOver } from "../../../../src/guests/failover/failover.ts";
+import { failOver } from "../../../../src/failover/failover.ts";
 import { measureAfterJoin } from "../../../../src/links/bandwidth/after-join.ts";
 import { unshape } from "../../../../src/links/bandwidth/apply.ts";
 import { readBandwidthFacts } from "../../../../src/links/bandwidth/nodes.ts";
@@ -7,12 +7,12 @@ import { shapingPart } from "../../../../src/links/bandwidth/part.ts";
 import { enterRates, measureRates } from "../../../../src/links/bandwidth/rates.ts";
 import { parseShaper } from "../../../../src/links/bandwidth/shaper.ts";
 import { isShapingOn, switchShaping } from "../../../../src/links/bandwidth/switch.ts";
-import { BANDWIDTH_FILE, parseUplinks, SHAPER } from "../../../../src/model/records/bandwidth.ts";
-import { expectedRate, onlyOf, type Uplinks } from "../../../../src/model/uplinks.ts";
+import { BANDWIDTH_FILE, parseUplinks, SHAPER } from "../../../../src/state/records/bandwidth.ts";
+import { expectedRate, onlyOf, type Uplinks } from "../../../../src/state/uplinks.ts";
 import { qdisc, simulateLinks } from "../../../sim/programs/links.ts";
 import { type Simulator, simulate } from "../../../sim/simulator.ts";
-import { failback } from "../../guests/failback/simulated.ts";
-import { migrate } from "../../guests/migrate/simulated.ts";
+import { failback } from "../../failover/failback/simulated.ts";
+import { migrate } from "../../migrate/simulated.ts";
 import { applyParts, expectIdle } from "../../settings/apply-parts.ts";
 
 const YES = { yes: true, dryRun: false };

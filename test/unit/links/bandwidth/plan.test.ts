@@ -2,8 +2,8 @@ import { expect, test } from "bun:test";
 import { readBandwidthFacts } from "../../../../src/links/bandwidth/nodes.ts";
 import { applyShaping, undoShaping } from "../../../../src/links/bandwidth/plan.ts";
 import { measureRates } from "../../../../src/links/bandwidth/rates.ts";
-import { BANDWIDTH_FILE, SHAPER } from "../../../../src/model/records/bandwidth.ts";
 import { DATACENTER_CFG } from "../../../../src/pve/datacenter.ts";
+import { BANDWIDTH_FILE, SHAPER } from "../../../../src/state/records/bandwidth.ts";
 import { qdisc, simulateLinks } from "../../../sim/programs/links.ts";
 import { killAtEachChange, type Simulator, simulate } from "../../../sim/simulator.ts";
 

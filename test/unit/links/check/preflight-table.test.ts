@@ -1,7 +1,7 @@
 import { expect, test } from "bun:test";
+import { commonCode } from "../../../../src/cluster/peers.ts";
 import { judge, type ProbeResult, type ReachedPeer } from "../../../../src/links/check/probe.ts";
 import { describeCheck, outcomeOf, preflightTable } from "../../../../src/links/check/report.ts";
-import { commonCode } from "../../../../src/model/peers.ts";
 import { WELL } from "../../membership/up/known-peer.ts";
 
 const OWN = {

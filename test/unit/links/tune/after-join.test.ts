@@ -1,11 +1,11 @@
 import { describe, expect, test } from "bun:test";
 import { silentScreen } from "../../../../src/cli/screen.ts";
+import { openCluster } from "../../../../src/cluster/cluster.ts";
 import { closedGate } from "../../../../src/host/gate.ts";
 import { openHost } from "../../../../src/host/host.ts";
 import { noJournal } from "../../../../src/host/log.ts";
 import { FOUNDERS_SETTINGS, tunedSettings } from "../../../../src/links/forecast/timers.ts";
 import { checkTimeouts, timeoutsStep } from "../../../../src/links/tune/after-join.ts";
-import { openCluster } from "../../../../src/model/cluster.ts";
 import { fakeHost } from "../../fake-host.ts";
 import { evenMesh, inOrder } from "../forecast/meshes.ts";
 

@@ -2,8 +2,8 @@ import { expect, test } from "bun:test";
 import { clock } from "../../../../src/host/clock.ts";
 import type { Ask } from "../../../../src/host/ui.ts";
 import { applyTune, planTune, readNodeRoster } from "../../../../src/links/tune/plan.ts";
-import { TUNE_RECORD } from "../../../../src/model/records/tune.ts";
 import { LOCAL_CONF, MASTER_CONF } from "../../../../src/pve/corosync/files.ts";
+import { TUNE_RECORD } from "../../../../src/state/records/tune.ts";
 import { simulateLinks } from "../../../sim/programs/links.ts";
 import { killAtEachChange, type Simulator, simulate } from "../../../sim/simulator.ts";
 

@@ -4,7 +4,7 @@ import { openHost } from "../../../../src/host/host.ts";
 import { noJournal } from "../../../../src/host/log.ts";
 import { READ_PVE } from "../../../../src/host/programs.ts";
 import { importIntoCluster } from "../../../../src/membership/import/import.ts";
-import { IMPORT_RECORD } from "../../../../src/model/records/imports.ts";
+import { IMPORT_RECORD } from "../../../../src/state/records/imports.ts";
 import { type Failure, fakeHost } from "../../fake-host.ts";
 
 const GUEST = "nodes/pve2/qemu-server/100.conf";

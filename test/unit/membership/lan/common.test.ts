@@ -1,4 +1,5 @@
 import { afterEach, beforeEach, describe, expect, mock, spyOn, test } from "bun:test";
+import * as webInterface from "../../../../src/cluster/access/web-interface.ts";
 import { problemsOf, UserError } from "../../../../src/errors.ts";
 import { noJournal } from "../../../../src/host/log.ts";
 import * as program from "../../../../src/host/program.ts";
@@ -8,10 +9,9 @@ import { moveBackToLan } from "../../../../src/membership/lan/back-to-lan.ts";
 import { moveOntoTailnet } from "../../../../src/membership/lan/onto-tailnet.ts";
 import { setUpWeb } from "../../../../src/membership/lan/web.ts";
 import { up } from "../../../../src/membership/up/up.ts";
-import * as webInterface from "../../../../src/model/access/web-interface.ts";
-import { LAN_RECORD, readLanState } from "../../../../src/model/records/lan-move.ts";
 import { LOCAL_CONF, MASTER_CONF } from "../../../../src/pve/corosync/files.ts";
 import { HA_NOTE } from "../../../../src/pve/ha/disarm.ts";
+import { LAN_RECORD, readLanState } from "../../../../src/state/records/lan-move.ts";
 import { VERSION } from "../../../../src/version.ts";
 import { secondLanAddress, setLinks, simulateLinks } from "../../../sim/programs/links.ts";
 import { logOutAll } from "../../../sim/programs/tailscale-login.ts";

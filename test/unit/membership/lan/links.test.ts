@@ -1,13 +1,13 @@
 import { expect, test } from "bun:test";
+import { openCluster } from "../../../../src/cluster/cluster.ts";
 import { openGate } from "../../../../src/host/gate.ts";
 import { openHost, type Writer } from "../../../../src/host/host.ts";
 import { noJournal } from "../../../../src/host/log.ts";
 import { linkFaults, moveLinks } from "../../../../src/membership/steps/move-links.ts";
-import { openCluster } from "../../../../src/model/cluster.ts";
-import { readLanState } from "../../../../src/model/records/lan-move.ts";
 import { parseCmap } from "../../../../src/pve/corosync/cmap.ts";
 import { parseCorosyncConf } from "../../../../src/pve/corosync/conf.ts";
 import { LOCAL_CONF, MASTER_CONF } from "../../../../src/pve/corosync/files.ts";
+import { readLanState } from "../../../../src/state/records/lan-move.ts";
 import { fakeHost } from "../../fake-host.ts";
 import { confOf } from "../../health/cluster-of.ts";
 

@@ -1,11 +1,11 @@
 import { describe, expect, test } from "bun:test";
+import { resolveIn } from "../../../../src/cluster/hosts-file.ts";
 import { moveBackToLan } from "../../../../src/membership/lan/back-to-lan.ts";
 import { moveOntoTailnet } from "../../../../src/membership/lan/onto-tailnet.ts";
-import { resolveIn } from "../../../../src/model/hosts-file.ts";
-import { LAN_RECORD } from "../../../../src/model/records/lan-move.ts";
 import { parseCorosyncConf } from "../../../../src/pve/corosync/conf.ts";
 import { LOCAL_CONF, MASTER_CONF } from "../../../../src/pve/corosync/files.ts";
 import { CLUSTER_FIREWALL, hostFirewallPath } from "../../../../src/pve/firewall.ts";
+import { LAN_RECORD } from "../../../../src/state/records/lan-move.ts";
 import { failEachCommand } from "../../../sim/fail-each.ts";
 import { simulateLinks } from "../../../sim/programs/links.ts";
 import { killAtEachChange, type Simulator, simulate } from "../../../sim/simulator.ts";

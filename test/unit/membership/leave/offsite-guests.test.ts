@@ -1,7 +1,7 @@
 import { expect, test } from "bun:test";
+import type { Cluster } from "../../../../src/cluster/cluster.ts";
 import type { Ui } from "../../../../src/host/ui.ts";
 import { leaveCluster } from "../../../../src/membership/leave/leave.ts";
-import type { Cluster } from "../../../../src/model/cluster.ts";
 import { typeCommand } from "../../../released/command-line.ts";
 import { byHand, MINUTE, TWO_SITES } from "../../../released/pool-stories.ts";
 import { plugsOf } from "../../../sim/guest-network.ts";

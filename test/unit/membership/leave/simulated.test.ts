@@ -1,10 +1,10 @@
 import { describe, expect, test } from "bun:test";
+import type { Cluster } from "../../../../src/cluster/cluster.ts";
 import type { Ui } from "../../../../src/host/ui.ts";
 import { leaveCluster } from "../../../../src/membership/leave/leave.ts";
-import type { Cluster } from "../../../../src/model/cluster.ts";
 import { MASTER_CONF } from "../../../sim/database.ts";
 import { type Simulator, simulate } from "../../../sim/simulator.ts";
-import { failoverFrom } from "../../guests/migrate/simulated.ts";
+import { failoverFrom } from "../../migrate/simulated.ts";
 import { addKeysAndNames, confirmsAfter, expectInOrder, expectRefusal } from "../simulated.ts";
 
 // standalone.test.ts covers what happens after the plan.

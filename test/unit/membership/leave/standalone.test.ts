@@ -1,10 +1,10 @@
 import { describe, expect, test } from "bun:test";
+import type { Cluster } from "../../../../src/cluster/cluster.ts";
 import { DATABASE } from "../../../../src/host/pve-database.ts";
 import type { Ui } from "../../../../src/host/ui.ts";
 import { leaveCluster } from "../../../../src/membership/leave/leave.ts";
-import type { Cluster } from "../../../../src/model/cluster.ts";
-import { LEAVE_STATE } from "../../../../src/model/records/leave.ts";
 import { HA_NOTE } from "../../../../src/pve/ha/disarm.ts";
+import { LEAVE_STATE } from "../../../../src/state/records/leave.ts";
 import { failEachCommand } from "../../../sim/fail-each.ts";
 import { killAtEachChange, type Simulator, simulate } from "../../../sim/simulator.ts";
 import { addKeysAndNames, expectInOrder, expectRefusal, KEYS, when } from "../simulated.ts";

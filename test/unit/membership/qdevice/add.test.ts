@@ -1,14 +1,14 @@
 import { describe, expect, test } from "bun:test";
+import type { Cluster } from "../../../../src/cluster/cluster.ts";
 import { problemsOf } from "../../../../src/errors.ts";
 import type { Ui } from "../../../../src/host/ui.ts";
 import { addQdevice } from "../../../../src/membership/qdevice/qdevice.ts";
-import type { Cluster } from "../../../../src/model/cluster.ts";
 import { HA_NOTE } from "../../../../src/pve/ha/disarm.ts";
 import { MASTER_CONF } from "../../../sim/database.ts";
 import { failEachCommand } from "../../../sim/fail-each.ts";
 import { addQdeviceHost, installPackage } from "../../../sim/programs/qdevice.ts";
 import { killAtEachChange, type Layout, type Simulator, simulate } from "../../../sim/simulator.ts";
-import { errorOf, failing } from "../../guests/failover/on-simulator.ts";
+import { errorOf, failing } from "../../failover/on-simulator.ts";
 import { confirmsAfter, expectInOrder, expectRefusal, when } from "../simulated.ts";
 
 const PAIR = { nodes: 2, standalone: 1, isProtected: false };

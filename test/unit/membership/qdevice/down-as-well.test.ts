@@ -1,10 +1,10 @@
 import { expect, test } from "bun:test";
+import type { Cluster } from "../../../../src/cluster/cluster.ts";
 import type { Ui } from "../../../../src/host/ui.ts";
 import { recoverCluster } from "../../../../src/membership/recover/recover.ts";
 import { removeFromCluster } from "../../../../src/membership/remove/remove.ts";
-import type { Cluster } from "../../../../src/model/cluster.ts";
 import { killAtEachChange, type Simulator, simulate } from "../../../sim/simulator.ts";
-import { failover } from "../../guests/failover/on-simulator.ts";
+import { failover } from "../../failover/on-simulator.ts";
 
 const PAIR = { nodes: 2, qdevice: true };
 const CONFIRMED = { yes: true, dryRun: false, acceptRisks: ["alone"] } as const;

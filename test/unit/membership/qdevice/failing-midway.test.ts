@@ -1,12 +1,12 @@
 import { describe, expect, test } from "bun:test";
+import type { Cluster } from "../../../../src/cluster/cluster.ts";
 import { diagnoseCluster } from "../../../../src/health/doctor.ts";
 import type { Ui } from "../../../../src/host/ui.ts";
 import { leaveCluster } from "../../../../src/membership/leave/leave.ts";
 import { removeQdeviceHere } from "../../../../src/membership/qdevice/qdevice.ts";
 import { recoverCluster } from "../../../../src/membership/recover/recover.ts";
-import type { Cluster } from "../../../../src/model/cluster.ts";
-import { LEAVE_STATE } from "../../../../src/model/records/leave.ts";
 import { HA_NOTE } from "../../../../src/pve/ha/disarm.ts";
+import { LEAVE_STATE } from "../../../../src/state/records/leave.ts";
 import { certifyQdevice } from "../../../sim/programs/qdevice.ts";
 import { killAtEachChange, type Simulator, simulate } from "../../../sim/simulator.ts";
 import { when } from "../simulated.ts";

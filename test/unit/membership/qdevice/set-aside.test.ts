@@ -1,14 +1,14 @@
 import { describe, expect, test } from "bun:test";
+import type { Cluster } from "../../../../src/cluster/cluster.ts";
 import { diagnoseCluster } from "../../../../src/health/doctor.ts";
 import type { Ui } from "../../../../src/host/ui.ts";
 import { leaveCluster } from "../../../../src/membership/leave/leave.ts";
 import { removeQdeviceHere } from "../../../../src/membership/qdevice/qdevice.ts";
 import { removeFromCluster } from "../../../../src/membership/remove/remove.ts";
-import type { Cluster } from "../../../../src/model/cluster.ts";
-import { LEAVE_STATE } from "../../../../src/model/records/leave.ts";
-import { needsQdevice, QDEVICE_RECORD } from "../../../../src/model/records/qdevice.ts";
 import { qdeviceSection } from "../../../../src/pve/corosync/qdevice.ts";
 import { HA_NOTE } from "../../../../src/pve/ha/disarm.ts";
+import { LEAVE_STATE } from "../../../../src/state/records/leave.ts";
+import { needsQdevice, QDEVICE_RECORD } from "../../../../src/state/records/qdevice.ts";
 import { MASTER_CONF } from "../../../sim/database.ts";
 import { certifyQdevice } from "../../../sim/programs/qdevice.ts";
 import {

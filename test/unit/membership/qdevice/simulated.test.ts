@@ -1,7 +1,7 @@
 import { expect, test } from "bun:test";
+import type { Cluster } from "../../../../src/cluster/cluster.ts";
 import type { Ui } from "../../../../src/host/ui.ts";
 import { removeQdeviceHere } from "../../../../src/membership/qdevice/qdevice.ts";
-import type { Cluster } from "../../../../src/model/cluster.ts";
 import { MASTER_CONF } from "../../../sim/database.ts";
 import { failEachCommand } from "../../../sim/fail-each.ts";
 import { killAtEachChange, simulate } from "../../../sim/simulator.ts";

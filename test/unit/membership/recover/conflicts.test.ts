@@ -1,20 +1,14 @@
 import { describe, expect, test } from "bun:test";
-import { putBackSetAside } from "../../../../src/guests/after-split/set-aside-changes.ts";
+import { putBackSetAside } from "../../../../src/failover/after-split/set-aside-changes.ts";
 import { diagnose } from "../../../../src/health/diagnose.ts";
 import { dismissConflicts } from "../../../../src/membership/recover/dismiss.ts";
 import { renumberDuplicate } from "../../../../src/membership/recover/duplicate.ts";
 import { recoverCluster } from "../../../../src/membership/recover/recover.ts";
-import { listLostPeriods } from "../../../../src/model/splits/periods.ts";
+import { listLostPeriods } from "../../../../src/quorum/splits/periods.ts";
 import { macOf } from "../../../sim/cards.ts";
 import { splitCorosync } from "../../../sim/programs/cluster-split.ts";
 import { killAtEachChange, type Simulator, simulate, type Work } from "../../../sim/simulator.ts";
-import {
-  disabledJobs,
-  errorOf,
-  expectRefusal,
-  failing,
-  failover,
-} from "../../guests/failover/on-simulator.ts";
+import { disabledJobs, errorOf, expectRefusal, failing, failover } from "../../failover/on-simulator.ts";
 
 const YES = { yes: true, dryRun: false };
 const keep =

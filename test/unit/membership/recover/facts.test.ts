@@ -4,7 +4,7 @@ import { openHost } from "../../../../src/host/host.ts";
 import { noJournal } from "../../../../src/host/log.ts";
 import { ASK_DATABASE } from "../../../../src/host/pve-database.ts";
 import { readSides } from "../../../../src/membership/recover/facts.ts";
-import { lanFallbackWarnings } from "../../../../src/model/splits/force-quorum.ts";
+import { lanFallbackWarnings } from "../../../../src/quorum/splits/force-quorum.ts";
 import { fakeHost } from "../../fake-host.ts";
 import { clusterOf } from "../../health/cluster-of.ts";
 

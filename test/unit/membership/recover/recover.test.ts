@@ -1,8 +1,8 @@
 import { describe, expect, test } from "bun:test";
+import type { Cluster } from "../../../../src/cluster/cluster.ts";
 import type { Ui } from "../../../../src/host/ui.ts";
 import { YIELDS_TO } from "../../../../src/membership/recover/facts.ts";
 import { recoverCluster } from "../../../../src/membership/recover/recover.ts";
-import type { Cluster } from "../../../../src/model/cluster.ts";
 import { failEachCommand } from "../../../sim/fail-each.ts";
 import { splitCorosync } from "../../../sim/programs/cluster-split.ts";
 import { killAtEachChange, type Simulator, simulate } from "../../../sim/simulator.ts";
@@ -15,7 +15,7 @@ import {
   failing,
   rejectLogins,
   user,
-} from "../../guests/failover/on-simulator.ts";
+} from "../../failover/on-simulator.ts";
 
 /** `tailmox recover --yes`, with other options on top. */
 function recover(options: Partial<Parameters<typeof recoverCluster>[1]> = {}) {

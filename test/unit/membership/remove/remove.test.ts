@@ -1,9 +1,9 @@
 import { expect, test } from "bun:test";
+import { openCluster } from "../../../../src/cluster/cluster.ts";
 import { closedGate, type Gate, openGate } from "../../../../src/host/gate.ts";
 import { openHost } from "../../../../src/host/host.ts";
 import { noJournal } from "../../../../src/host/log.ts";
 import { type RemoveOptions, removeFromCluster } from "../../../../src/membership/remove/remove.ts";
-import { openCluster } from "../../../../src/model/cluster.ts";
 import type { ControlPlane, Device } from "../../../../src/tailnet/api/server.ts";
 import { type Answers, fakeHost } from "../../fake-host.ts";
 import { silentProgress } from "../up/options.ts";

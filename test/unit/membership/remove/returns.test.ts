@@ -1,13 +1,13 @@
 /** A node that was removed while it was off boots again. */
 
 import { expect, test } from "bun:test";
-import { powerGuests } from "../../../../src/guests/no-quorum/power.ts";
 import { recordedSettingFindings } from "../../../../src/health/checks/settings.ts";
 import { diagnoseCluster } from "../../../../src/health/doctor.ts";
 import { leaveCluster } from "../../../../src/membership/leave/leave.ts";
 import { removeFromCluster } from "../../../../src/membership/remove/remove.ts";
+import { powerGuests } from "../../../../src/start-guests/power.ts";
 import { type Simulator, simulate } from "../../../sim/simulator.ts";
-import { failover } from "../../guests/failover/on-simulator.ts";
+import { failover } from "../../failover/on-simulator.ts";
 import { addKeysAndNames } from "../simulated.ts";
 
 const HOME = { nodes: 2, namedSites: { home: ["pve1"], parents: ["pve2"] }, primary: "pve1" };

@@ -1,11 +1,11 @@
 import { expect, test } from "bun:test";
+import type { Cluster } from "../../../../src/cluster/cluster.ts";
 import type { Ui } from "../../../../src/host/ui.ts";
 import { type RemoveOptions, removeFromCluster } from "../../../../src/membership/remove/remove.ts";
-import type { Cluster } from "../../../../src/model/cluster.ts";
 import { AUTHKEY } from "../../../../src/pve/corosync/files.ts";
 import type { ControlPlane } from "../../../../src/tailnet/api/server.ts";
 import { killAtEachChange, type Simulator, simulate } from "../../../sim/simulator.ts";
-import { failover } from "../../guests/failover/on-simulator.ts";
+import { failover } from "../../failover/on-simulator.ts";
 import { addKeysAndNames, expectRefusal, KEYS } from "../simulated.ts";
 
 const PAIR = {

@@ -6,12 +6,12 @@ import { renameObstacles } from "../../../../src/membership/rename/obstacles.ts"
 import { moveGuestsAtBoot } from "../../../../src/membership/rename/rename.ts";
 import { planHalfRename, planInterruptedRename } from "../../../../src/membership/rename/unfinished.ts";
 import { undo } from "../../../../src/membership/up/undo.ts";
-import { writeState } from "../../../../src/model/records/access.ts";
-import { RENAME_STATE } from "../../../../src/model/records/before-join.ts";
+import { writeState } from "../../../../src/state/records/access.ts";
+import { RENAME_STATE } from "../../../../src/state/records/before-join.ts";
 import type { Joins } from "../../../sim/programs/join.ts";
 import { type Simulator, simulate } from "../../../sim/simulator.ts";
 import type { SimNode } from "../../../sim/world.ts";
-import { failing } from "../../guests/failover/on-simulator.ts";
+import { failing } from "../../failover/on-simulator.ts";
 import { expectInOrder, when } from "../simulated.ts";
 import { codeOf, expectRefusal } from "../up/simulated.ts";
 import {

@@ -1,9 +1,9 @@
 import { expect, test } from "bun:test";
+import { renameInHosts } from "../../../../src/cluster/hosts-file.ts";
 import { parsePasswords } from "../../../../src/links/discovery/passwords.ts";
 import { resolveHostname, underNewName } from "../../../../src/membership/up/new-name.ts";
 import type { Decision } from "../../../../src/membership/up/rules.ts";
 import type { UpContext } from "../../../../src/membership/up/types.ts";
-import { renameInHosts } from "../../../../src/model/hosts-file.ts";
 import { PVE_REFERENCES } from "../../../../src/pve/node-references.ts";
 import { OPTIONS } from "../up/options.ts";
 

@@ -10,8 +10,8 @@ import { COPY_DATABASE, DATABASE } from "../../../../src/host/pve-database.ts";
 import { armGuard } from "../../../../src/membership/rollback/arm.ts";
 import { restoreOutside } from "../../../../src/membership/rollback/restore.ts";
 import { runGuard } from "../../../../src/membership/rollback/service.ts";
-import { ARMED_FILE, readReport } from "../../../../src/model/records/join-guard.ts";
 import { makeBackups, READY_DATABASE } from "../../../../src/pve/backups.ts";
+import { ARMED_FILE, readReport } from "../../../../src/state/records/join-guard.ts";
 
 /** Real files below a folder, changed by the real cp, diff, mv and so on; systemd, sshd and the copy of the database are played. */
 const root = await mkdtemp(join(tmpdir(), "tailmox-guard-"));

@@ -18,7 +18,7 @@ import {
   RUN_FILE,
   readArmed,
   readReport,
-} from "../../../../src/model/records/join-guard.ts";
+} from "../../../../src/state/records/join-guard.ts";
 import { type Answers, fakeHost } from "../../fake-host.ts";
 
 const SPEC: GuardSpec = {

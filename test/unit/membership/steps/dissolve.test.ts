@@ -8,8 +8,8 @@ import {
   finishDissolving,
   unfinishedDissolving,
 } from "../../../../src/membership/steps/dissolve-cluster.ts";
-import { CREATED_STATE, isYoung } from "../../../../src/model/records/created.ts";
 import type { ClusterStatus } from "../../../../src/pve/types.ts";
+import { CREATED_STATE, isYoung } from "../../../../src/state/records/created.ts";
 import { type FakeHost, fakeHost } from "../../fake-host.ts";
 
 const CONF = `nodelist {

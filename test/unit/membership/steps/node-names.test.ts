@@ -1,9 +1,9 @@
 import { expect, test } from "bun:test";
+import { editHosts, namesOfAll } from "../../../../src/cluster/hosts-file.ts";
 import { closedGate, openGate } from "../../../../src/host/gate.ts";
 import { openHost } from "../../../../src/host/host.ts";
 import { noJournal } from "../../../../src/host/log.ts";
 import { findNodesLackingNames, updateNodeNames } from "../../../../src/membership/steps/node-names.ts";
-import { editHosts, namesOfAll } from "../../../../src/model/hosts-file.ts";
 import { fakeHost } from "../../fake-host.ts";
 
 const block = (...lines: string[]) =>

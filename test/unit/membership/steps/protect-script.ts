@@ -56,7 +56,7 @@ export async function protect(verb: string, files: Readonly<Record<string, strin
     PATH: `${root}/bin:${process.env.PATH}`,
     PERL5OPT: `-I${root}/bin -MRounds`,
   };
-  const result = await run(["sh", join(projectDir, "src/model/protection/protect.sh"), verb], {
+  const result = await run(["sh", join(projectDir, "src/holds/protect.sh"), verb], {
     cwd: root,
     env,
   });

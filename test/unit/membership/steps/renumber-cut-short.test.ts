@@ -3,7 +3,7 @@ import { cp, mkdir, mkdtemp, readdir, readFile, rm, writeFile } from "node:fs/pr
 import { tmpdir } from "node:os";
 import { dirname, join } from "node:path";
 import { projectDir } from "../../../../lab/paths.ts";
-import RESTORE_RENAME from "../../../../src/guests/from-backup/restore-rename.pl" with { type: "text" };
+import RESTORE_RENAME from "../../../../src/failover/from-backup/restore-rename.pl" with { type: "text" };
 import { openGate } from "../../../../src/host/gate.ts";
 import { openHost, type Writer } from "../../../../src/host/host.ts";
 import { localTransport } from "../../../../src/host/local.ts";

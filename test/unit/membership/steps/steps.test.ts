@@ -3,6 +3,12 @@ import { readFileSync, readlinkSync } from "node:fs";
 import { mkdtemp, rm } from "node:fs/promises";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
+import {
+  hostsFile,
+  planRestoredHosts,
+  restoreHostsFile,
+} from "../../../../src/cluster/access/hosts-steps.ts";
+import { scheduleRenewal } from "../../../../src/cluster/access/web-interface.ts";
 import { UserError } from "../../../../src/errors.ts";
 import { openGate } from "../../../../src/host/gate.ts";
 import { type Host, openHost } from "../../../../src/host/host.ts";
@@ -11,9 +17,7 @@ import type { Step } from "../../../../src/host/step.ts";
 import { corosyncOrder, removeDropIn } from "../../../../src/membership/steps/corosync-drop-in.ts";
 import { type JoinSpec, joinCluster } from "../../../../src/membership/steps/join-cluster.ts";
 import { logIn } from "../../../../src/membership/steps/log-in.ts";
-import { hostsFile, planRestoredHosts, restoreHostsFile } from "../../../../src/model/access/hosts-steps.ts";
-import { scheduleRenewal } from "../../../../src/model/access/web-interface.ts";
-import { ARMED_FILE, JOINING_FILE, REPORT_FILE } from "../../../../src/model/records/join-guard.ts";
+import { ARMED_FILE, JOINING_FILE, REPORT_FILE } from "../../../../src/state/records/join-guard.ts";
 import { type FakeHost, fakeHost } from "../../fake-host.ts";
 import { memberWithKeys } from "../member-with-keys.ts";
 

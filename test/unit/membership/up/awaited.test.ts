@@ -1,7 +1,7 @@
 import { expect, test } from "bun:test";
+import type { Peer, PeerMembership } from "../../../../src/cluster/peers.ts";
 import { awaitedBy } from "../../../../src/membership/up/awaited.ts";
 import type { Refusal } from "../../../../src/membership/up/rules.ts";
-import type { Peer, PeerMembership } from "../../../../src/model/peers.ts";
 import type { ClusterStatus } from "../../../../src/pve/types.ts";
 
 const peer = (verdict: PeerMembership): Peer => ({

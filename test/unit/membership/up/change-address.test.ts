@@ -1,9 +1,9 @@
 import { expect, test } from "bun:test";
+import { readMembership } from "../../../../src/cluster/membership.ts";
 import { openGate } from "../../../../src/host/gate.ts";
 import { type Host, openHost, type Writer } from "../../../../src/host/host.ts";
 import { noJournal } from "../../../../src/host/log.ts";
 import { planAddressChange } from "../../../../src/membership/up/change-address.ts";
-import { readMembership } from "../../../../src/model/membership.ts";
 import { parseCorosyncConf } from "../../../../src/pve/corosync/conf.ts";
 import { type FakeHost, fakeHost } from "../../fake-host.ts";
 import { endedAfter } from "../ended-after.ts";

@@ -1,9 +1,9 @@
 import { afterEach, beforeEach, describe, expect, test } from "bun:test";
+import { lockHolder } from "../../../../src/cluster/lock.ts";
 import { openGate } from "../../../../src/host/gate.ts";
 import { openHost } from "../../../../src/host/host.ts";
 import { noJournal } from "../../../../src/host/log.ts";
 import { joinLockOn } from "../../../../src/membership/up/join-lock.ts";
-import { lockHolder } from "../../../../src/model/lock.ts";
 import type { ClusterStatus } from "../../../../src/pve/types.ts";
 import { fakeSystemd } from "../../pve/fake-systemd.ts";
 

@@ -6,8 +6,8 @@ import { openGate } from "../../../../src/host/gate.ts";
 import { openHost, type Writer } from "../../../../src/host/host.ts";
 import { noJournal } from "../../../../src/host/log.ts";
 import { armGuardStep, type JoinLock, joinCluster } from "../../../../src/membership/steps/join-cluster.ts";
-import { ARMED_FILE } from "../../../../src/model/records/join-guard.ts";
 import type { ClusterNode } from "../../../../src/pve/types.ts";
+import { ARMED_FILE } from "../../../../src/state/records/join-guard.ts";
 import { fakeHost } from "../../fake-host.ts";
 import { memberWithKeys } from "../member-with-keys.ts";
 

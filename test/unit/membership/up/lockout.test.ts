@@ -1,4 +1,5 @@
 import { describe, expect, test } from "bun:test";
+import type { Peer } from "../../../../src/cluster/peers.ts";
 import type { UserError } from "../../../../src/errors.ts";
 import { closedGate } from "../../../../src/host/gate.ts";
 import { type Host, openHost } from "../../../../src/host/host.ts";
@@ -7,7 +8,6 @@ import { unanswered } from "../../../../src/links/discovery/contact.ts";
 import { assertNoLockout } from "../../../../src/membership/up/lockout.ts";
 import type { Decision } from "../../../../src/membership/up/rules.ts";
 import type { KnownPeer } from "../../../../src/membership/up/types.ts";
-import type { Peer } from "../../../../src/model/peers.ts";
 import { fakeHost } from "../../fake-host.ts";
 import { known } from "./known-peer.ts";
 

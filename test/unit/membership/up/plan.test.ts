@@ -1,5 +1,6 @@
 import { describe, expect, test } from "bun:test";
 import fc from "fast-check";
+import { editHosts, namesOfAll, resolveIn } from "../../../../src/cluster/hosts-file.ts";
 import { HOSTS_TEMPLATE } from "../../../../src/host/cloud-init.ts";
 import { openGate } from "../../../../src/host/gate.ts";
 import { type Host, openHost } from "../../../../src/host/host.ts";
@@ -9,7 +10,6 @@ import { unanswered } from "../../../../src/links/discovery/contact.ts";
 import { DROP_IN_FILES } from "../../../../src/membership/steps/corosync-drop-in.ts";
 import { planSteps } from "../../../../src/membership/up/plan.ts";
 import type { Decision } from "../../../../src/membership/up/rules.ts";
-import { editHosts, namesOfAll, resolveIn } from "../../../../src/model/hosts-file.ts";
 import type { ClusterNode, ClusterStatus } from "../../../../src/pve/types.ts";
 import { fakeHost } from "../../fake-host.ts";
 import { known } from "./known-peer.ts";

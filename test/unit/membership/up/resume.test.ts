@@ -3,13 +3,13 @@ import { closedGate, openGate } from "../../../../src/host/gate.ts";
 import { openHost } from "../../../../src/host/host.ts";
 import { noJournal } from "../../../../src/host/log.ts";
 import { checkEarlierJoin, releaseGuard } from "../../../../src/membership/up/resume.ts";
+import { READY_DATABASE } from "../../../../src/pve/backups.ts";
 import {
   ARMED_FILE,
   GUARD_DIR,
   JOINING_FILE,
   REPORT_FILE,
-} from "../../../../src/model/records/join-guard.ts";
-import { READY_DATABASE } from "../../../../src/pve/backups.ts";
+} from "../../../../src/state/records/join-guard.ts";
 import { type FakeHost, fakeHost } from "../../fake-host.ts";
 
 const armedUntil = (firesAt: string) =>

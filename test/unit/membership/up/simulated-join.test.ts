@@ -1,6 +1,6 @@
 import { describe, expect, test } from "bun:test";
-import { resolveIn } from "../../../../src/model/hosts-file.ts";
-import { ARMED_FILE, BOOT_TIMER, GUARD_TIMER } from "../../../../src/model/records/join-guard.ts";
+import { resolveIn } from "../../../../src/cluster/hosts-file.ts";
+import { ARMED_FILE, BOOT_TIMER, GUARD_TIMER } from "../../../../src/state/records/join-guard.ts";
 import { Database, MASTER_CONF } from "../../../sim/database.ts";
 import { failEachCommand } from "../../../sim/fail-each.ts";
 import { hostState, type Joins, KEYS } from "../../../sim/programs/join.ts";

@@ -1,14 +1,14 @@
 import { expect } from "bun:test";
+import { resolveIn } from "../../../../src/cluster/hosts-file.ts";
+import { readMembership } from "../../../../src/cluster/membership.ts";
 import { UserError } from "../../../../src/errors.ts";
 import type { Ask } from "../../../../src/host/ui.ts";
 import { BEACON_PORTS } from "../../../../src/links/discovery/beacon-protocol.ts";
 import type { Beacon, BeaconAnswer } from "../../../../src/links/index.ts";
 import type { UpOptions } from "../../../../src/membership/up/types.ts";
 import { type UpResult, up } from "../../../../src/membership/up/up.ts";
-import { resolveIn } from "../../../../src/model/hosts-file.ts";
-import { readMembership } from "../../../../src/model/membership.ts";
-import { IMPORT_RECORD } from "../../../../src/model/records/imports.ts";
-import { GUARD_DIR } from "../../../../src/model/records/join-guard.ts";
+import { IMPORT_RECORD } from "../../../../src/state/records/imports.ts";
+import { GUARD_DIR } from "../../../../src/state/records/join-guard.ts";
 import { authorize, hostState, type Joins, simulateJoins } from "../../../sim/programs/join.ts";
 import type { Simulator, Work } from "../../../sim/simulator.ts";
 import { hostOf } from "../../../sim/transport.ts";

@@ -1,10 +1,10 @@
 import { expect, test } from "bun:test";
+import { fetchCertificate } from "../../../../src/cluster/access/web-interface.ts";
 import { upCommand } from "../../../../src/commands/up.ts";
 import { closedGate } from "../../../../src/host/gate.ts";
 import { openHost } from "../../../../src/host/host.ts";
 import { noJournal } from "../../../../src/host/log.ts";
 import { logInAll } from "../../../../src/membership/lan/onto-tailnet.ts";
-import { fetchCertificate } from "../../../../src/model/access/web-interface.ts";
 import { fakeHost } from "../../fake-host.ts";
 import { OPTIONS, silentProgress } from "./options.ts";
 

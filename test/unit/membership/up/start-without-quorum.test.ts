@@ -7,10 +7,10 @@ import { withStartChoice } from "../../../../src/membership/remote/form-cluster.
 import { createController } from "../../../../src/membership/remote/hosts.ts";
 import { readLocalHost } from "../../../../src/membership/up/check-host.ts";
 import { undo } from "../../../../src/membership/up/undo.ts";
-import { MAY_RUN_TWICE } from "../../../../src/model/no-quorum/coverage.ts";
-import { START_UNIT } from "../../../../src/model/records/no-quorum.ts";
-import { SETTINGS_STATE } from "../../../../src/model/records/settings.ts";
-import { parseSettings } from "../../../../src/model/settings/settings.ts";
+import { MAY_RUN_TWICE } from "../../../../src/quorum/no-quorum/coverage.ts";
+import { START_UNIT } from "../../../../src/state/records/no-quorum.ts";
+import { SETTINGS_STATE } from "../../../../src/state/records/settings.ts";
+import { parseSettings } from "../../../../src/state/settings/settings.ts";
 import { setStartMode } from "../../../sim/isolated-boot.ts";
 import { setModuleFit } from "../../../sim/programs/no-quorum.ts";
 import { killAtEachChange, type Simulator, simulate } from "../../../sim/simulator.ts";

@@ -1,14 +1,14 @@
 import { describe, expect, test } from "bun:test";
+import { planRestoredHosts } from "../../../../src/cluster/access/hosts-steps.ts";
 import { UserError } from "../../../../src/errors.ts";
 import { HOSTS_TEMPLATE } from "../../../../src/host/cloud-init.ts";
 import { closedGate, openGate } from "../../../../src/host/gate.ts";
 import { openHost } from "../../../../src/host/host.ts";
 import { noJournal } from "../../../../src/host/log.ts";
 import { undo } from "../../../../src/membership/up/undo.ts";
-import { planRestoredHosts } from "../../../../src/model/access/hosts-steps.ts";
-import { DROP_IN_PATH } from "../../../../src/model/parts/managed.ts";
-import { SHAPER } from "../../../../src/model/records/bandwidth.ts";
-import { pathsDeletedBy } from "../../../../src/model/registry/clean-up.ts";
+import { DROP_IN_PATH } from "../../../../src/parts/managed.ts";
+import { SHAPER } from "../../../../src/state/records/bandwidth.ts";
+import { pathsDeletedBy } from "../../../../src/state/registry/clean-up.ts";
 import { LIST_PATH, sourcesList } from "../../../../src/tailnet/cli/login.ts";
 import { type Answers, fakeHost } from "../../fake-host.ts";
 import { silentProgress } from "./options.ts";

@@ -1,11 +1,15 @@
 import { describe, expect, test } from "bun:test";
+import {
+  cleanTemplate,
+  hasTemplateLines,
+  hostsTemplate,
+} from "../../../../src/cluster/access/hosts-steps.ts";
 import { UserError } from "../../../../src/errors.ts";
 import { HOSTS_TEMPLATE, managesHosts, readHostsManager } from "../../../../src/host/cloud-init.ts";
 import { openGate } from "../../../../src/host/gate.ts";
 import { openHost } from "../../../../src/host/host.ts";
 import { noJournal } from "../../../../src/host/log.ts";
 import { hasHostsTemplate, storageRisks } from "../../../../src/membership/up/warnings.ts";
-import { cleanTemplate, hasTemplateLines, hostsTemplate } from "../../../../src/model/access/hosts-steps.ts";
 import { fakeHost } from "../../fake-host.ts";
 
 const ENTRIES = [{ address: "100.64.0.1", name: "pve1", dnsName: "pve1.ts.net" }];

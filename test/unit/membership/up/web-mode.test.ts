@@ -1,9 +1,9 @@
 import { expect, test } from "bun:test";
 import { unitPath } from "../../../../src/host/unit.ts";
 import { renewalPart, webPart } from "../../../../src/membership/index.ts";
-import { SETTINGS_STATE } from "../../../../src/model/records/settings.ts";
-import { NODE_WEB, WEB } from "../../../../src/model/settings/keys.ts";
-import { forNode, parseSettings, writeSettings } from "../../../../src/model/settings/settings.ts";
+import { SETTINGS_STATE } from "../../../../src/state/records/settings.ts";
+import { NODE_WEB, WEB } from "../../../../src/state/settings/keys.ts";
+import { forNode, parseSettings, writeSettings } from "../../../../src/state/settings/settings.ts";
 import { logOutAll } from "../../../sim/programs/tailscale-login.ts";
 import { type Simulator, simulate } from "../../../sim/simulator.ts";
 import { applyParts, expectIdle } from "../../settings/apply-parts.ts";

@@ -1,5 +1,5 @@
 import { expect, test } from "bun:test";
-import { countUnrest } from "../../../../src/model/unrest.ts";
+import { countUnrest } from "../../../../src/cluster/unrest.ts";
 
 // These logs have no "is up", as when data brings a link up (docs/dev/facts/corosync.md#tools-and-log-lines).
 const at = (s: number, text: string) => `${s}.000001 pve1 corosync[9]:   ${text}\n`;

@@ -1,12 +1,12 @@
 import { expect, test } from "bun:test";
 import { diagnoseCluster } from "../../../../src/health/doctor.ts";
-import { covers } from "../../../../src/model/placement/backup-gaps.ts";
+import { covers } from "../../../../src/placement/backup-gaps.ts";
 import { parseBackupJobs } from "../../../../src/pve/guests/backup-jobs.ts";
 import { addBackupStorage } from "../../../sim/programs/backups.ts";
 import { type Simulator, simulate } from "../../../sim/simulator.ts";
-import { LAYOUT, said } from "../../guests/failover/backed-up.ts";
-import { failover } from "../../guests/failover/on-simulator.ts";
-import { clusterOf } from "../../model/placement/assessed.ts";
+import { LAYOUT, said } from "../../failover/backed-up.ts";
+import { failover } from "../../failover/on-simulator.ts";
+import { clusterOf } from "../../placement/assessed.ts";
 
 const JOBS = "/etc/pve/jobs.cfg";
 const jobWith = (options: string, id = "nightly") =>

@@ -1,6 +1,6 @@
 import { expect, test } from "bun:test";
+import { serversOf } from "../../../../src/cluster/storages/servers.ts";
 import READ_GUEST_FILES from "../../../../src/host/scripts/read-guest-files.pl" with { type: "text" };
-import { serversOf } from "../../../../src/model/storages/servers.ts";
 import { parseSections, type Section, setting } from "../../../../src/pve/files/section-file.ts";
 import { chooseTarget } from "../../../../src/pve/guests/backup-target.ts";
 import { parseGuestConfig } from "../../../../src/pve/guests/config.ts";
@@ -10,7 +10,7 @@ import { holdsDisksOf } from "../../../../src/pve/guests/storage-on-node.ts";
 import { keyPattern } from "../../../../src/pve/traits/config-keys.ts";
 import { defaultDirectoryOf, GUEST_DISKS } from "../../../../src/pve/traits/content-types.ts";
 import { typesWith } from "../../../../src/pve/traits/storage-types.ts";
-import { assess, nodeOf, outcome } from "../../model/placement/assessed.ts";
+import { assess, nodeOf, outcome } from "../../placement/assessed.ts";
 
 function storage(type: string, ...lines: string[]): Section {
   const [section] = parseSections(`${type}: s\n${lines.map((line) => `\t${line}\n`).join("")}`);

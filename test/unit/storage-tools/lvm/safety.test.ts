@@ -3,7 +3,7 @@ import { symlinkSync } from "node:fs";
 import { basename } from "node:path";
 import type { Reader } from "../../../../src/host/host.ts";
 import { run, waitFor } from "../../../../src/host/run.ts";
-import { partialName } from "../../../../src/model/disks/thin/layout.ts";
+import { partialName } from "../../../../src/storage/thin/layout.ts";
 import { poolTroubles } from "../../../../src/storage-tools/lvm/health.ts";
 import { listThin } from "../../../../src/storage-tools/lvm/list.ts";
 import { REPAIR_POOL, RUN_LVM } from "../../../../src/storage-tools/lvm/programs.ts";

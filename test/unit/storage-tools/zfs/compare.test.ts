@@ -1,5 +1,5 @@
 import { expect, test } from "bun:test";
-import { assertCapacity } from "../../../../src/model/storages/space.ts";
+import { assertCapacity } from "../../../../src/cluster/storages/space.ts";
 import { isUnchangedReplica, missingStreams } from "../../../../src/storage-tools/zfs/compare.ts";
 import { type Dataset, readDatasets } from "../../../../src/storage-tools/zfs/datasets.ts";
 import { fakeHost } from "../../fake-host.ts";

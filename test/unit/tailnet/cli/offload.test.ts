@@ -1,20 +1,20 @@
 import { expect, test } from "bun:test";
-import { planMigrations } from "../../../../src/guests/migrate/migrate.ts";
-import { findMigrations } from "../../../../src/guests/migrate/plan.ts";
-import { replicateAutomatically } from "../../../../src/guests/replication/replicate.ts";
+import type { Cluster } from "../../../../src/cluster/cluster.ts";
 import { diagnoseCluster } from "../../../../src/health/doctor.ts";
 import type { Ui } from "../../../../src/host/ui.ts";
 import { measureAfterJoin } from "../../../../src/links/bandwidth/after-join.ts";
 import { readBandwidthFacts } from "../../../../src/links/bandwidth/nodes.ts";
 import { measureRates } from "../../../../src/links/bandwidth/rates.ts";
 import { sampleLink } from "../../../../src/links/bandwidth/sample.ts";
-import type { Cluster } from "../../../../src/model/cluster.ts";
-import { readUplinks } from "../../../../src/model/records/bandwidth.ts";
+import { planMigrations } from "../../../../src/migrate/migrate.ts";
+import { findMigrations } from "../../../../src/migrate/plan.ts";
+import { replicateAutomatically } from "../../../../src/replication/replicate.ts";
 import { STAGES } from "../../../../src/setup/setup.ts";
+import { readUplinks } from "../../../../src/state/records/bandwidth.ts";
 import { simulateLinks } from "../../../sim/programs/links.ts";
 import { type Simulator, simulate } from "../../../sim/simulator.ts";
-import { requestOf } from "../../guests/migrate/simulated.ts";
-import { replicate } from "../../guests/replication/simulated.ts";
+import { requestOf } from "../../migrate/simulated.ts";
+import { replicate } from "../../replication/simulated.ts";
 import { runSetup } from "../../setup/simulated.ts";
 
 const REPORTED = {

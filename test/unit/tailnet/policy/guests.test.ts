@@ -1,7 +1,7 @@
 import { describe, expect, test } from "bun:test";
 import fc from "fast-check";
 import { featureFlags, guestAccessOf } from "../../../../src/cli/tailnet-flags.ts";
-import { NETWORK_FILE } from "../../../../src/model/records/network.ts";
+import { NETWORK_FILE } from "../../../../src/state/records/network.ts";
 import { editPolicy } from "../../../../src/tailnet/policy/edit.ts";
 import { checkGuestPolicy } from "../../../../src/tailnet/policy/on-nodes.ts";
 import { printPolicy } from "../../../../src/tailnet/policy/print.ts";

@@ -1,0 +1,119 @@
+/** Brings one archive to a node at another site. It may be killed at any moment, and derives its next step from the files. */
+
+import type { Cluster } from "../cluster/cluster.ts";
+import { UserError } from "../errors.ts";
+import { size } from "../format.ts";
+import { clock } from "../host/clock.ts";
+import type { Host } from "../host/host.ts";
+import { routinely } from "../host/unattended.ts";
+import { ARCHIVES_PATH, INCOMING_PATH } from "../state/records/backup-copies.ts";
+import { readUplinks } from "../state/records/bandwidth.ts";
+import { REPLICATE_RATE } from "../state/settings/keys.ts";
+import { readSettings, type Settings } from "../state/settings/settings.ts";
+import { expectedRate } from "../state/uplinks.ts";
+import { withAdmission } from "../storage/admission/admission.ts";
+import { ASSUMED_MBIT } from "../storage/admission/decide.ts";
+import { needsRate } from "../storage/admission/link.ts";
+import { leastOf } from "../storage/archives/space.ts";
+import { type Archive, listArchives } from "../storage-tools/rsync/archives.ts";
+import { assertIntact, copyArchive, discardCopy, isBasisFor } from "../storage-tools/rsync/rsync.ts";
+import { claimRoom, deleteArchive, readRoom } from "./claim-space.ts";
+import { isAtHome, updateCopy } from "./promises.ts";
+import type { Waiting } from "./waiting.ts";
+
+/** Returns false if `mustStop` has ended it. Throws E_COPY_ROOM, E_COPY_FAILED or E_MEMBER_UNREACHED. */
+export async function sendArchive(
+  cluster: Cluster,
+  { copy, archive }: Waiting,
+  to: Host,
+  mustStop: () => Promise<boolean>,
+): Promise<boolean> {
+  const isThere = (all: readonly Archive[]) =>
+    all.some(({ name, bytes }) => name === archive.name && bytes === archive.bytes);
+  let there = await listArchives(to, ARCHIVES_PATH);
+  // After a failback, the other node has its own backups of the guest, which are newer than the last one from before.
+  const isOutdated =
+    !copy.last && there.some(({ guest, stamp }) => guest === copy.guest && stamp > archive.stamp);
+  let sentBytes: number | undefined = 0;
+  if (!isThere(there) && !isOutdated) {
+    sentBytes = await transfer(cluster, { copy, archive }, to, there, mustStop);
+    if (sentBytes === undefined) return false;
+    there = await listArchives(to, ARCHIVES_PATH);
+    if (!isThere(there)) {
+      throw new UserError("E_COPY_FAILED", `${to.name} does not list the copy of ${archive.name}`, {
+        likely: "it was deleted just now",
+        fix: `on ${to.name}: ls -l ${ARCHIVES_PATH}`,
+      });
+    }
+    console.log(
+      `Copied ${archive.name} to ${to.name}, and sent ${size(sentBytes)} for its ${size(archive.bytes)}.`,
+    );
+  }
+  for (const old of there.filter(
+    (one) => one.guest === copy.guest && one.stamp < archive.stamp && !one.isProtected && !one.isOwners,
+  ))
+    await deleteArchive(to, old, "a newer backup of the guest has arrived");
+  const last = { archive: archive.name, bytes: archive.bytes, sentBytes, atMs: clock.now() };
+  await updateCopy(cluster, copy, (stored) => ({
+    ...{ to: to.name, last, sending: undefined },
+    ...(!isAtHome(stored) && { obstacle: undefined }),
+  }));
+  return true;
+}
+
+async function transfer(
+  cluster: Cluster,
+  { copy, archive }: Waiting,
+  to: Host,
+  there: readonly Archive[],
+  mustStop: () => Promise<boolean>,
+): Promise<number | undefined> {
+  const { here: from } = cluster;
+  const work = `${INCOMING_PATH}/${copy.guest}`;
+  const discard = () => routinely("there is no room for it", () => discardCopy(to, work));
+  const previous = there.filter(({ guest }) => guest === copy.guest).at(-1);
+  const basis = previous && isBasisFor(previous, archive) ? previous : undefined;
+  // Each copy is replaced only by a complete one, so a further guest must leave room for that.
+  const reserve = previous ? 0 : Math.max(archive.bytes, ...there.map(({ bytes }) => bytes));
+  const begin = () => claimRoom(cluster, to, archive.bytes + reserve);
+  // To resume, the receiver builds a second basis. Without room for that, the copy starts again from the first one.
+  const resume = () =>
+    claimRoom(cluster, to, archive.bytes + (basis?.bytes ?? 0)).catch(async (error: unknown) => {
+      if (!lacksRoom(error)) throw error;
+      await discard();
+      await begin();
+    });
+  await ((await to.list(INCOMING_PATH)).includes(copy.guest) ? resume() : begin());
+  const measured = copy.sending !== archive.name && { unpackedBytes: await assertIntact(from, archive) };
+  await updateCopy(cluster, copy, () => ({ to: to.name, sending: archive.name, ...measured }));
+
+  const isShort = async () => leastOf(await readRoom(cluster, to)) < 0;
+  const watch = async () => {
+    if (!(await isShort())) return mustStop();
+    throw new UserError("E_COPY_ROOM", `${to.name} has run short of space during the copy of a backup`, {
+      likely: "something else has taken the space meanwhile",
+      fix: "tailmox doctor",
+    });
+  };
+  const request = {
+    ...({ from, to, guest: copy.guest, kind: "backup" } as const),
+    leftBytes: (basis && copy.last?.sentBytes) || archive.bytes,
+    ownMbit: await ownRate(cluster, await readSettings(from), from.name, to.name),
+  };
+  return withAdmission(request, ({ pace }) =>
+    copyArchive({ from, to, archive, basis, work, folder: ARCHIVES_PATH, pace, mustStop: watch }),
+  ).catch(async (error: unknown) => {
+    if (await isShort().catch(() => false)) await discard();
+    throw error;
+  });
+}
+
+export function lacksRoom(error: unknown): boolean {
+  return error instanceof UserError && error.code === "E_COPY_ROOM";
+}
+
+/** Without traffic shaping or a limit, a copy takes half of the link, as the replication that `setup` creates does. */
+export async function ownRate(cluster: Cluster, settings: Settings, from: string, to: string) {
+  if (!(await needsRate(cluster, settings))) return settings.get(REPLICATE_RATE);
+  return (expectedRate(from, to, await readUplinks(cluster.here)) ?? ASSUMED_MBIT) / 2;
+}

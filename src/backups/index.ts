@@ -1,0 +1,5 @@
+/* This feature backs up guests without a replica, and copies the archives to another site. Unrelated features may use only what is listed here. */
+
+export { backupCopiesPart } from "./part.ts";
+export { previewCopies } from "./preview.ts";
+export { type Outlook, type PlannedBackup, planBackups } from "./promises.ts";

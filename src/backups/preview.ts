@@ -1,0 +1,190 @@
+/** What the nightly backups will cost: time, space at both sites, traffic, and the guests' interruptions. It only reads. */
+
+import { dirname } from "node:path/posix";
+import type { Cluster } from "../cluster/cluster.ts";
+import { obstacleOf, reasonOf } from "../errors.ts";
+import { formatGuests, listed, longTime, size } from "../format.ts";
+import { clock } from "../host/clock.ts";
+import type { Step } from "../host/step.ts";
+import { savedDisks } from "../pve/guests/backup-target.ts";
+import { disksOf } from "../pve/guests/config.ts";
+import { longestPauseMs } from "../pve/replication/schedule.ts";
+import { onlineNode } from "../quorum/splits/online.ts";
+import { isDaily } from "../replica-plan/backup-age.ts";
+import {
+  ARCHIVES_PATH,
+  type BackupCopy,
+  COPIES_PATH,
+  COPIES_STORAGE,
+  NO_BACKUP_TAG,
+  STOP_TAG,
+} from "../state/records/backup-copies.ts";
+import { readUplinks } from "../state/records/bandwidth.ts";
+import { sendingMs } from "../state/records/initial-syncs.ts";
+import type { Settings } from "../state/settings/settings.ts";
+import { expectedRate, formatRate } from "../state/uplinks.ts";
+import { ASSUMED_MBIT } from "../storage/admission/decide.ts";
+import { leastOf, readDataBytes } from "../storage/archives/space.ts";
+import { lacksArchiveVolume, planArchiveVolume } from "../storage/thin/archive-volume.ts";
+import { listArchives, totalBytes } from "../storage-tools/rsync/archives.ts";
+import { sendsDifference } from "../storage-tools/rsync/rsync.ts";
+import { readRoom } from "./claim-space.ts";
+import { ownRate } from "./copy.ts";
+import { stopAdvice } from "./problems.ts";
+import type { PlannedBackup } from "./promises.ts";
+
+/** `bytes` is an upper limit for its archive, or 0 if the guest could not be measured. */
+type Sized = PlannedBackup & { readonly copy: BackupCopy; readonly bytes: number };
+
+interface CopiesPreview {
+  readonly lines: readonly string[];
+  /** They give a node's archives more room. Only `setup` runs them, because nothing unattended creates a volume. */
+  readonly volumeSteps: readonly Step[];
+}
+
+export async function previewCopies(
+  cluster: Cluster,
+  settings: Settings,
+  planned: readonly PlannedBackup[],
+): Promise<CopiesPreview> {
+  const { storages } = await cluster.config();
+  const sized: Sized[] = [];
+  const unknown: string[] = [];
+  for (const { copy, ...one } of planned) {
+    if (!copy) continue;
+    let bytes = 0;
+    const error = await obstacleOf(async () => {
+      bytes = await readDataBytes(await cluster.node(copy.from), storages, one.guest);
+    });
+    if (error) unknown.push(`!! The figures lack ${one.guest.title}: ${reasonOf(error)}.`);
+    sized.push({ ...one, copy, bytes });
+  }
+  const nodes = [...new Set(sized.flatMap(({ copy }) => [copy.from, copy.to]))];
+  const spaces = await Promise.all(nodes.map((name) => spaceOn(cluster, name, sized)));
+  const routes = [...Map.groupBy(sized, ({ copy }) => `${copy.from} ${copy.to}`).values()];
+  const blocked = planned.filter(({ plan }) => plan.step === "blocked");
+  const lines = [
+    ...jobLines(sized),
+    ...(await Promise.all(routes.map((own) => trafficOf(cluster, settings, own)))).flat(),
+    ...spaces.flatMap((one) => one.lines),
+    ...unknown,
+    ...sized.flatMap(omittedFrom),
+    ...(blocked.length > 0
+      ? [
+          `!! No backup is made of ${named(blocked)}, because freezing a container with FUSE can hang it. ${stopAdvice(blocked)}`,
+        ]
+      : []),
+    "A guest that is restored from such a copy loses what it has written since its backup, which can be a day or more. " +
+      `Later guests without a replica are added automatically, unless they have the Proxmox tag ${NO_BACKUP_TAG}.`,
+  ];
+  return { lines, volumeSteps: spaces.flatMap((one) => one.volumeSteps) };
+}
+
+function named(some: readonly PlannedBackup[]): string {
+  return formatGuests(some.map(({ guest }) => guest.id));
+}
+
+/** gzip on one core (docs/dev/evidence/README.md#backup-copies). */
+const BACKUP_BYTES_PER_MS = 24_000;
+
+const INTERRUPTIONS = {
+  snapshot: (guests: string) => `The backup of ${guests} needs at most a freeze of a few seconds.`,
+  suspend: (guests: string) =>
+    `Without snapshots, the backup of ${guests} copies all files first, and then freezes the container while it copies the changes.`,
+  stop: (guests: string) =>
+    `!! The backup shuts down ${guests} every night. A container stays off until its backup has ended.`,
+};
+
+function jobLines(sized: readonly Sized[]): string[] {
+  const ours = sized.filter(({ plan }) => plan.step === "back-up");
+  const byJob = Map.groupBy(sized, ({ plan }) => (plan.step === "copy" ? plan.job : undefined));
+  return [
+    ...[...Map.groupBy(ours, ({ copy }) => copy.schedule)].map(
+      ([schedule, own]) =>
+        `A Proxmox job of tailmox backs up ${named(own)} at ${schedule} to the storage ${COPIES_STORAGE}. That takes about ${longTime(sum(own) / BACKUP_BYTES_PER_MS)}.`,
+    ),
+    ...[...Map.groupBy(ours, ({ plan }) => (plan.step === "back-up" ? plan.rareJob : undefined))].flatMap(
+      ([job, own]) =>
+        job
+          ? `Your ${job.title} stays as it is. It does not back up ${named(own)} every day, but at ${job.options.get("schedule")}.`
+          : [],
+    ),
+    ...Object.entries(INTERRUPTIONS).flatMap(([mode, sentence]) => {
+      const own = ours.filter(({ plan }) => plan.step === "back-up" && plan.mode === mode);
+      return own.length > 0 ? sentence(named(own)) : [];
+    }),
+    ...[...byJob].flatMap(([job, own]) => {
+      if (!job) return [];
+      const schedule = job.options.get("schedule") ?? "";
+      const rare = `!! That job runs only at ${schedule}, so the copies are out of date for most of the time. Make it daily, or allow a shutdown with the tag ${STOP_TAG}.`;
+      const copied = [
+        `Your ${job.title} stays as it is, and its newest archives of ${named(own)} are copied.`,
+        ...(isDaily(longestPauseMs(schedule, clock.now()) ?? Infinity) ? [] : [rare]),
+      ];
+      const compression = job.options.get("compress");
+      return sendsDifference(compression)
+        ? copied
+        : [
+            ...copied,
+            `!! That job compresses with ${compression}, so most of each archive is sent every time. With gzip, far less is (tailmox help backups).`,
+          ];
+    }),
+  ];
+}
+
+function sum(some: readonly Sized[]): number {
+  return some.reduce((total, { bytes }) => total + bytes, 0);
+}
+
+async function trafficOf(cluster: Cluster, settings: Settings, own: readonly Sized[]): Promise<string[]> {
+  if (!own[0]) return [];
+  const { from, to } = own[0].copy;
+  const link = expectedRate(from, to, await readUplinks(cluster.here)) ?? ASSUMED_MBIT;
+  const mbit = Math.min(link, (await ownRate(cluster, settings, from, to)) ?? link);
+  return [
+    `The first copies from ${from} to ${to} send up to ${size(sum(own))}, which takes ${longTime(sendingMs(sum(own), mbit))} at ${formatRate(mbit)}. ` +
+      "For a quiet guest, later ones send a twentieth to a quarter of its archive. Replicas go first.",
+  ];
+}
+
+/** An archive is replaced only by a complete one, and the mode "suspend" also needs room for a copy of the files. */
+async function spaceOn(cluster: Cluster, name: string, sized: readonly Sized[]): Promise<CopiesPreview> {
+  const own = sized.filter(
+    ({ copy }) => copy.to === name || (copy.from === name && copy.storage === COPIES_STORAGE),
+  );
+  if (own.length === 0) return { lines: [], volumeSteps: [] };
+  const peakOf = ({ copy, plan, bytes }: Sized) =>
+    copy.from === name && plan.step === "back-up" && plan.mode === "suspend" ? 2 * bytes : bytes;
+  const needBytes = sum(own) + Math.max(...own.map(peakOf));
+  const need = `The archives take up to ${size(needBytes)} on ${name}`;
+  const node = await onlineNode(cluster, name);
+  if (!node)
+    return { lines: [`!! ${need}, which does not answer, so its room is not known.`], volumeSteps: [] };
+  const room = await readRoom(cluster, node);
+  const isUnmounted = await lacksArchiveVolume(node);
+  const present = (isUnmounted ? [] : await listArchives(node, ARCHIVES_PATH)).filter((one) =>
+    own.some(({ guest }) => guest.id === one.guest),
+  );
+  const nowBytes = isUnmounted ? 0 : Math.max(0, leastOf(room) + totalBytes(present));
+  const around = await readRoom(cluster, node, dirname(COPIES_PATH));
+  const volume = await planArchiveVolume(node, room.source !== around.source);
+  const isBetter =
+    volume && (volume.isUnfinished || (needBytes > nowBytes && !room.pool && volume.roomBytes > nowBytes));
+  const roomBytes = isBetter ? volume.roomBytes : nowBytes;
+  const line = `${need}, which has room for ${size(roomBytes)}.`;
+  const warning = `!! The archives may not all fit on ${name}, unless they compress well. A guest that does not fit is left out, with an alert.`;
+  return {
+    lines: needBytes > roomBytes ? [line, warning] : [line],
+    volumeSteps: isBetter ? [volume.step] : [],
+  };
+}
+
+function omittedFrom({ guest }: Sized): string[] {
+  const saved = savedDisks(guest).map(({ slot }) => slot);
+  const omitted = disksOf(guest).filter(
+    ({ slot, role }) => (role === "drive" || role === "mount") && !saved.includes(slot),
+  );
+  return omitted.length > 0
+    ? [`!! The backup of ${guest.title} lacks ${listed(omitted.map(({ slot }) => slot))}.`]
+    : [];
+}

@@ -1,0 +1,65 @@
+import type { Host } from "../host/host.ts";
+import type { StateFile } from "../host/state-file.ts";
+import { type CorosyncConfig, openCorosyncConfig } from "../pve/corosync/publish.ts";
+import { type Guests, openGuests } from "../pve/guests/guests.ts";
+import { type Ha, openHa } from "../pve/ha.ts";
+import { isOnline, noCluster } from "../pve/membership.ts";
+import { type Nodes, openNodes } from "../pve/nodes.ts";
+import { openReplication, type Replication } from "../pve/replication/replication.ts";
+import type { ClusterStatus, Membership } from "../pve/types.ts";
+import { openState, type State } from "../state/records/access.ts";
+import type { Inspection, InspectOptions } from "./inspection/inspect.ts";
+import { type LockOptions, withLock } from "./lock.ts";
+import { readMembership } from "./membership.ts";
+import { readSites, type Sites } from "./sites/sites.ts";
+
+/** A Proxmox VE cluster, as seen from one of its nodes. A command opens one and hands it to its feature. */
+export interface Cluster extends Nodes {
+  /** The cheap view: the node list with votes and quorum, as this node sees it. Throws E_PVE_DOWN. */
+  membership(): Promise<Membership>;
+  /** Like `membership`, but throws E_NO_CLUSTER on a standalone host. */
+  status(): Promise<ClusterStatus>;
+  /** The stored sites with their nodes and votes. It only reads files. */
+  sites(): Promise<Sites>;
+  /** Whether this node is in contact with another one. It only reads a file, so it is cheap enough to poll. */
+  isOnline(node: string): Promise<boolean>;
+  /**
+   * The thorough view: what every node reports about itself. It costs one round trip per node, and works while /etc/pve
+   * hangs. Returns undefined on a standalone host.
+   */
+  inspect(options: InspectOptions): Promise<Inspection | undefined>;
+  /**
+   * Runs `work` under the cluster-wide lock. `purpose` follows this node's name in what waiting hosts show, such as
+   * "is leaving". Throws E_JOIN_LOCKED or E_MEMBER_UNREACHED.
+   */
+  withLock<T>(purpose: string, work: (lockNode: Host) => Promise<T>, options?: LockOptions): Promise<T>;
+  readonly corosync: CorosyncConfig;
+  readonly guests: Guests;
+  readonly replication: Replication;
+  readonly ha: Ha;
+  state<T>(file: StateFile<T>): State<T>;
+}
+
+/** Opening reads nothing, and the object caches nothing. */
+export function openCluster(here: Host): Cluster {
+  const nodes = openNodes(here);
+  return {
+    ...nodes,
+    membership: () => readMembership(here),
+    status: async () => {
+      const membership = await readMembership(here);
+      if (membership.kind === "member") return membership.cluster;
+      throw noCluster(await nodes.ownName());
+    },
+    sites: () => readSites(here),
+    isOnline: (node) => isOnline(here, node),
+    // This is a quarter of the modules, which the services that run all year would otherwise keep in memory unused.
+    inspect: async (options) => (await import("./inspection/inspect.ts")).inspectCluster(here, options),
+    withLock: (purpose, work, options) => withLock(nodes, purpose, work, options),
+    corosync: openCorosyncConfig(here),
+    guests: openGuests(nodes),
+    replication: openReplication(nodes),
+    ha: openHa(nodes),
+    state: (file) => openState(here, file),
+  };
+}

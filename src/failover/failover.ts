@@ -1,0 +1,366 @@
+/**
+ * A failover starts the guests of a failed node from their replicas, without destroying what they wrote on that node
+ * after their last sync. Each guest gets a record in /etc/pve (`Failover`), whose `stage` goes through these states:
+ *
+ *   away    The command (steps.ts) starts the service, writes the record and disables the guest's replication jobs.
+ *           Only then does it reassign, adjust and start the guest. The service (../unreplicated/) waits for the failed node.
+ *           If the command ends early, the service performs its remaining steps (finish.ts).
+ *   saving  That node is reachable again. The service has stopped the guest there and protected its volumes, and
+ *           now sends their unreplicated changes to a read-only clone on the guest's new node.
+ *   saved   Everything has been sent. The service checks that in ZFS, rolls the old volumes back so that they are
+ *           replicas, and reverses and enables the jobs. If there was nothing to save, it deletes the record.
+ *   closed  The service is done, and the saved data waits for the user (../unreplicated/saved-data.ts). Mounting the data marks
+ *           it as "inspected", and deleting it deletes the record.
+ *
+ * On LVM-thin the command first makes the disks from the replica (promote.ts), and the old disks are saved where they are.
+ *
+ * A guest without a replica is first restored from its backup (../from-backup/restore.ts), and its old disks count as whole disks.
+ *
+ * `tailmox failback` then migrates the guests back. A node can also find unreplicated data by itself, for example after
+ * HA has moved a guest. It then opens a record in the stage "saving" (../unreplicated/holds.ts).
+ */
+
+import type { Cluster } from "../cluster/cluster.ts";
+import { readClusterFacts } from "../cluster/guests/cluster-facts.ts";
+import { adviceWithoutNetwork, type CardReport, cardReport } from "../cluster/guests/reach.ts";
+import { readPartitions } from "../cluster/inspection/partitions.ts";
+import { findNodeOrSite } from "../cluster/sites/arguments.ts";
+import { afterChanges, reasonOf, UserError } from "../errors.ts";
+import { formatGuests } from "../format.ts";
+import { clock } from "../host/clock.ts";
+import type { Host } from "../host/host.ts";
+import { assertUnmasked } from "../host/mask.ts";
+import { restartService } from "../host/service.ts";
+import { applySteps, type Step } from "../host/step.ts";
+import { agreed, type Progress, type Ui } from "../host/ui.ts";
+import { protectionPart } from "../parts/holds.ts";
+import { partSteps } from "../parts/steps.ts";
+import { readDatabase } from "../pve/database.ts";
+import { type GuestSetup, readSetup } from "../pve/guests/guest.ts";
+import {
+  forceQuorum,
+  formatNames,
+  primaryRisks,
+  silentQdeviceWarnings,
+} from "../quorum/splits/force-quorum.ts";
+import { readFailovers } from "../state/records/failover-file.ts";
+import { dueStart, willBeStarted } from "../state/records/failovers.ts";
+import { isMinority, whyNotUnattended } from "./alone.ts";
+import { closingSteps } from "./cards.ts";
+import { holdService, SERVICE } from "./handover.ts";
+import { lostNotes, mustBeNamed, readLostDisks } from "./lost-disks.ts";
+import { STALE_LISTING } from "./plan/confirmed.ts";
+import { type Candidates, findGuests, formatCandidates, type Selection, unfinishedOf } from "./plan/find.ts";
+import { checkNodeIsOff } from "./plan/node-is-off.ts";
+import {
+  assertElsewhere,
+  describeExtent,
+  hasNotFailed,
+  type Outage,
+  remainingNodes,
+  withVerb,
+} from "./plan/outage.ts";
+import { dataRisks } from "./plan/place.ts";
+import { neededGuestWarnings, secondStartWarnings } from "./plan/second-start.ts";
+import { continueWithStorages } from "./plan/storages.ts";
+import { leftoverSteps, restoreSteps } from "./restore-steps.ts";
+import { SomeGuestsFailed } from "./start.ts";
+import { failoverSteps, unstartedGuests } from "./steps.ts";
+
+export interface FailoverOptions extends Selection {
+  /** The command line as the user typed it, without "tailmox". */
+  readonly command: string;
+  readonly dryRun: boolean;
+}
+
+/** The `result` of `tailmox failover NODE --json`. Times are in seconds since 1970. */
+export interface FailoverResult {
+  readonly outcome: "taken over" | "nothing to do" | "dry run";
+  /** The node or the site that was named. */
+  readonly node: string;
+  /** Only for a site: all of its nodes. */
+  readonly nodes?: readonly string[];
+  /** Whether this command had to force quorum on the remaining nodes. */
+  readonly alone: boolean;
+  /** Only if their quorum is forced: whether it returns by itself after a reboot. */
+  readonly survivesReboot?: boolean;
+  readonly guests: readonly {
+    readonly guest: string;
+    readonly on: string;
+    readonly copied: number | null;
+    /** The backup from which it is restored, if it has no replica. `copied` is then the time of that backup. */
+    readonly backup: string | null;
+    /** Only with --from: the restore point from which it starts. `copied` is then the time of that point. */
+    readonly point?: string;
+    /** The settings that are left out or changed until the failback. */
+    readonly adjustments: readonly { readonly key: string; readonly why: string }[];
+    readonly network: readonly CardReport[];
+    readonly remarks: readonly string[];
+  }[];
+  /** The addresses that the guests keep, but whose route was not confirmed. */
+  readonly unrouted: readonly string[];
+  /** Only if a node is online, but has lost the disks of guests that were named: their VMIDs. */
+  readonly diskless?: readonly string[];
+  readonly byHa: readonly string[];
+  /** The routers that were left out because they were not named. */
+  readonly skippedRouters: readonly string[];
+  /** `waitsFor` is a storage that the guest needs, and whose server is among `guests`. */
+  readonly left: readonly { readonly guest: string; readonly why: string; readonly waitsFor?: string }[];
+}
+
+/** Starts the guests of a failed node or site from their replicas. A second run resumes an interrupted one. */
+export async function failOver(cluster: Cluster, options: FailoverOptions, ui: Ui): Promise<FailoverResult> {
+  const next = (guests: readonly string[]) => failOver(cluster, { ...options, guests }, ui);
+  return continueWithStorages(cluster, await failOverOnce(cluster, options, ui), next, ui);
+}
+
+async function failOverOnce(
+  cluster: Cluster,
+  options: FailoverOptions,
+  ui: Ui,
+  mayWait = true,
+): Promise<FailoverResult> {
+  const { here } = cluster;
+  const config = await cluster.config();
+  const named = await findNodeOrSite(config, options.node);
+  assertElsewhere(config, named);
+  const { nodes } = named;
+  const { inspection, partition } = await findOwnPartition(cluster, nodes, ui);
+  const remaining = remainingNodes(
+    partition.members.map(({ shell }) => shell),
+    nodes,
+  );
+  const down = nodes.filter((name) => !partition.names.includes(name));
+  const lost = await readLostDisks(cluster, { nodes, down });
+  const diskless = lost.map(({ guest }) => guest.id).filter((id) => options.guests.includes(id));
+  const outage = { nodes, down, diskless };
+
+  const phase = ui.progress.phase("Guests", "checking their replicas");
+  const candidates = await findGuests(cluster, remaining, options, outage);
+  const { placed, left, byHa, earlier } = candidates;
+  const leftovers = await leftoverSteps(cluster, remaining, nodes, placed);
+  const restores = await restoreSteps(cluster, remaining, outage, candidates);
+  const hasWork = [placed, byHa, earlier, leftovers, restores].some(({ length }) => length > 0);
+  const isResumed =
+    [placed, byHa, leftovers, restores].some(({ length }) => length > 0) || earlier.some(dueStart);
+  if (down.length + diskless.length === 0 && lost.length > 0 && !isResumed) throw mustBeNamed(lost);
+  if (down.length + diskless.length === 0 && !hasWork) throw hasNotFailed(named, here.name);
+  phase[left.length > 0 ? "warn" : "ok"](`${placed.length} to fail over`);
+  ui.progress.note(
+    ...formatCandidates(candidates),
+    ...(await describeExtent(cluster, named, partition.names)),
+  );
+  const unrouted: string[] = [];
+  const moving = placed.map(({ guest }) => guest);
+  const isForced = hasWork && isMinority(partition);
+  const whyNotAgain = isForced ? await whyNotUnattended(cluster, partition, moving) : undefined;
+  const others = [...config.members.keys()].filter((name) => name !== here.name);
+  const lasting = isForced && whyNotAgain === undefined && { aloneWithout: others };
+  const result = {
+    node: named.site ?? options.node,
+    ...(named.site !== undefined && { nodes }),
+    alone: hasWork && !partition.quorate,
+    ...(isForced && { survivesReboot: lasting !== false }),
+    guests: placed.map(
+      ({ guest, node: on, copiedMs, restore, point, adjustments, cards, remarks, unknowns }) => ({
+        guest: guest.id,
+        on,
+        copied: copiedMs ? copiedMs / 1000 : null,
+        backup: restore?.backup.volid ?? null,
+        ...(point && { point: point.name }),
+        adjustments: adjustments.map(({ key, why }) => ({ key, why })),
+        network: cards.map(cardReport),
+        remarks: [...remarks, ...unknowns],
+      }),
+    ),
+    unrouted,
+    ...(diskless.length > 0 && { diskless }),
+    byHa: byHa.map(({ guest }) => guest.id),
+    skippedRouters: (candidates.routers ?? []).map(({ id }) => id),
+    left: left.map(({ guest, why, waitsFor }) => ({ guest: guest.id, why, ...(waitsFor && { waitsFor }) })),
+  };
+  if (!hasWork) return { outcome: "nothing to do", ...result };
+  await assertUnmasked(here, [SERVICE.unit]);
+
+  const shared = await sharedGuests(cluster, outage, candidates);
+  const mustBeOff = (down.length > 0 && placed.length + shared.length > 0) || !partition.quorate;
+  const check = { facts: inspection.facts, partition, nodes, shared, mayWait };
+  const verdict = mustBeOff ? await checkNodeIsOff(here, check, options, ui) : "off";
+  // In those minutes, HA may have moved guests, and nodes may have come or gone.
+  if (verdict === "has waited") return failOverOnce(cluster, options, ui, false);
+  const acceptRisks = [...options.acceptRisks, ...(verdict === "off, but listed" ? [STALE_LISTING] : [])];
+  const stepsFor = async (chosen: Candidates) => {
+    const steps = [
+      // It keeps a copy of /etc/pve as it is before the first change.
+      ...(await partSteps(protectionPart, [here])),
+      ...(partition.quorate ? [] : [forceQuorum(partition)]),
+      ...(await leftoverSteps(cluster, remaining, nodes, chosen.placed)),
+      ...(await failoverSteps(cluster, remaining, { ...outage, ...lasting }, chosen, {
+        ...options,
+        acceptRisks,
+      })),
+    ];
+    const restoring = await restoreSteps(cluster, remaining, outage, chosen);
+    const closing = await closingSteps(cluster, outage, chosen, unrouted);
+    return { steps, restoring, closing, all: [...steps, ...restoring, ...closing] };
+  };
+  const failedNodes = formatNames({ names: down });
+  const facts = await readClusterFacts(here);
+  const stopped = lost.filter(({ guest }) => moving.some(({ id }) => id === guest.id));
+  const losses =
+    placed.length === stopped.length
+      ? []
+      : [
+          `The guests start without the changes made since ${options.from ? "that point" : `their last ${restores.length > 0 ? "sync or backup" : "sync"}`}. ` +
+            `Those changes stay on ${failedNodes}, and tailmox saves them when ${down.length > 1 ? "each node" : "it"} returns.`,
+          `!! If ${down.join(" or ")} is unreachable but still running, these guests run on two nodes at once until it reconnects. ` +
+            `tailmox then stops them on ${failedNodes}.`,
+          ...silentQdeviceWarnings(partition),
+          ...secondStartWarnings(inspection, partition, facts, moving),
+          ...neededGuestWarnings(facts, moving),
+        ];
+  losses.push(...lostNotes(stopped));
+  if (whyNotAgain) losses.push(`Quorum does not return by itself after a reboot, because ${whyNotAgain}.`);
+  losses.push(...adviceWithoutNetwork(placed.flatMap(({ cards }) => cards)));
+  const moved = [
+    ...byHa.map(({ guest }) => guest.id),
+    ...earlier.flatMap((one) => (dueStart(one)?.fromPoint ? [] : one.guest)),
+  ]
+    .filter((id, index, all) => all.indexOf(id) === index && !placed.some(({ guest }) => guest.id === id))
+    .filter((id) => options.guests.length === 0 || options.guests.includes(id));
+  if (options.from !== undefined && moved.length > 0)
+    losses.push(
+      `!! --from does not apply to ${formatGuests(moved)}, which HA or an earlier run has dealt with. Use tailmox restore afterwards.`,
+    );
+  const title = `Plan: fail over the guests of ${named.title}`;
+  const planned = await stepsFor(candidates);
+  // Forced quorum lets HA start its guests too.
+  const starting = [...moving, ...shared, ...(partition.quorate ? [] : byHa.map(({ guest }) => guest))];
+  const plan = {
+    command: options.command,
+    title,
+    steps: planned.all,
+    losses,
+    risks: [...dataRisks(placed, options), ...primaryRisks(partition, starting, options.acceptRisks)],
+  };
+  if (!(await agreed(plan, options, ui))) return { outcome: "dry run", ...result };
+  const { steps, restoring, closing, all } = earlier.some(willBeStarted)
+    ? await stepsFor(await takeFromService(cluster, remaining, nodes, candidates))
+    : planned;
+  if (placed.length > 0)
+    ui.progress.note(
+      "Once replication is paused, Ctrl-C does not cancel the failover: it continues in the background.",
+    );
+  let notStarted: UserError | undefined;
+  await applyFailover(here, steps, ui.progress, all).catch((error: unknown) => {
+    // A guest that does not start from its replica must not keep the others from being restored. After any other error
+    // the command ends at once, because the service continues the failover only then.
+    if (!(error instanceof SomeGuestsFailed)) throw error;
+    notStarted = error;
+  });
+  const failed = await applyFailover(here, restoring, ui.progress, all);
+  const interruption = [...failed.values()].find(({ code }) => code === "E_INTERRUPTED");
+  if (!interruption) await applyFailover(here, closing, ui.progress, all);
+  if (notStarted) throw notStarted;
+  if (interruption) throw interruption;
+  return {
+    outcome: "taken over",
+    ...result,
+    guests: result.guests.filter(({ guest }) => !failed.has(guest)),
+    left: [
+      ...result.left,
+      ...[...failed].map(([guest, error]) => ({ guest, why: `${reasonOf(error)} (${error.fix})` })),
+    ],
+  };
+}
+
+/** The guests with a disk on shared storage that this run starts while the failed node is away. */
+async function sharedGuests(
+  cluster: Cluster,
+  { down }: Outage,
+  { placed, earlier }: Candidates,
+): Promise<GuestSetup[]> {
+  const config = await cluster.config();
+  const resumed = unstartedGuests(unfinishedOf(earlier, down), config.homes, down)
+    .filter((id) => !placed.some(({ guest }) => guest.id === id))
+    .map((id) => readSetup(config, id));
+  return [...placed.map(({ guest }) => guest), ...(await Promise.all(resumed))].filter(({ disks }) =>
+    disks.some(({ isShared }) => isShared),
+  );
+}
+
+/** Interrupts the service that is finishing an earlier run, and leaves out what it has done since the plan was made. */
+async function takeFromService(
+  cluster: Cluster,
+  remaining: readonly Host[],
+  nodes: readonly string[],
+  candidates: Candidates,
+): Promise<Candidates> {
+  const { here } = cluster;
+  const unfinished = candidates.earlier.filter(willBeStarted);
+  await holdService(here, nodes);
+  // After a restart, another node's service waits for long enough to see that this node has taken its records.
+  for (const host of remaining)
+    if (host.name !== here.name && unfinished.some(({ serviceNode }) => serviceNode === host.name))
+      await restartService(host, SERVICE);
+  // The list of guests lags by up to a second.
+  await clock.sleep(1_500);
+  const [{ homes }, records] = await Promise.all([cluster.config(), readFailovers(here)]);
+  const hasArrived = (id: string) =>
+    homes.get(id) !== candidates.owners.get(id) &&
+    unfinished.some((one) => one.guest === id && dueStart(one)?.confirmed?.on === homes.get(id));
+  return {
+    ...candidates,
+    placed: candidates.placed.filter(({ guest }) => !hasArrived(guest.id)),
+    earlier: unfinishedOf(records, nodes),
+  };
+}
+
+/** Once the steps have begun, no error ends with the exit status of a refusal. */
+export async function applyFailover(
+  here: Host,
+  steps: readonly Step[],
+  progress: Pick<Progress, "step" | "note">,
+  all = steps,
+): Promise<ReadonlyMap<string, UserError>> {
+  try {
+    return await applySteps(here, steps, progress, all);
+  } catch (error) {
+    throw afterChanges(error, "E_TAKEOVER");
+  }
+}
+
+/** Throws E_NODE_ALIVE if another partition has quorum, because this node is then the one that is isolated. */
+async function findOwnPartition(cluster: Cluster, nodes: readonly string[], { progress }: Ui) {
+  const { here } = cluster;
+  const phase = progress.phase("Cluster", "checking all nodes");
+  // The timeout is long so that a slow node is not mistaken for a failed one.
+  const inspection = await cluster.inspect({ withinMs: 45_000 });
+  const partitions = inspection ? await readPartitions(inspection) : [];
+  // This throws if pmxcfs is writing to a deleted log, in which case a power failure would undo the failover.
+  await Promise.all(partitions.map(({ members: [first] }) => readDatabase(first.shell)));
+  const [partition, ...others] = partitions;
+  if (!inspection || !partition || partition.votes === 0) {
+    throw new UserError("E_TAKEOVER", `corosync is not running on ${here.name}`, {
+      likely: "it has stopped, or the node is still booting",
+      fix: `on ${here.name}: tailmox doctor --fix`,
+    });
+  }
+  const quorateElsewhere = others.find(({ quorate }) => quorate);
+  if (quorateElsewhere) {
+    throw new UserError(
+      "E_NODE_ALIVE",
+      `the cluster has quorum on ${formatNames(quorateElsewhere)}, without ${here.name}`,
+      {
+        likely: "this node is the one that is cut off, or the network is partitioned",
+        fix: "run the failover on a node that has quorum; tailmox doctor shows the state of each node",
+      },
+    );
+  }
+  const byState = Map.groupBy(nodes, (name) => (partition.names.includes(name) ? "online" : "offline"));
+  const states = [...byState].map(([state, names]) => `${withVerb(names, "is", "are")} ${state}`);
+  phase[partition.quorate ? "ok" : "warn"](
+    `"${inspection.facts.name}" has ${partition.quorate ? "quorum" : "no quorum"}; ${states.join(", ")}`,
+  );
+  return { inspection, partition };
+}

@@ -1,0 +1,15 @@
+/* This feature watches the cluster, sends alerts and serves the dashboard. Unrelated features may use only what is listed here. */
+
+export { guestsProbe, replicasOf } from "./guests.ts";
+export { testHeartbeat } from "./heartbeat.ts";
+export {
+  isInstalled as hasMonitor,
+  pageOf as dashboardUrl,
+  provideProgram,
+  readDashboard,
+  switchOff,
+} from "./install.ts";
+export { mailToRoot } from "./notify.ts";
+export { monitorFilesPart, monitorPart } from "./part.ts";
+export { planMonitorOn } from "./switch.ts";
+export { parseWebhooks, testMessage, testWebhooks } from "./webhooks.ts";

@@ -1,0 +1,36 @@
+/**
+ * Snapshots on LVM-thin carry risks to which the owner has not agreed with replicate-auto, because that setting is older.
+ * Automatic replication therefore covers such guests only with a setting of their own.
+ */
+
+import type { Cluster } from "../../cluster/cluster.ts";
+import { nodesWithThin } from "../../cluster/storages/kinds.ts";
+import { obstacleOf, summaryOf, UserError } from "../../errors.ts";
+import { REPLICATE_THIN } from "../../state/settings/keys.ts";
+import type { SettingChange, Settings } from "../../state/settings/settings.ts";
+import { assertNoOlderNodes } from "../../storage/thin/refusals.ts";
+
+const OPT_IN = `tailmox config set ${REPLICATE_THIN.key} on`;
+
+export function notOptedIn(): UserError {
+  return new UserError("E_COPY_STORAGE", "automatic replication of LVM-thin is not switched on", {
+    likely: "its snapshots take space in the guests' own pool, so an update never starts it",
+    fix: `read the plan, and confirm it: ${OPT_IN}`,
+  });
+}
+
+/** What `replicate --auto` adds to its plan. An older node does not keep it from replicating ZFS. */
+export async function planOptIn(
+  cluster: Cluster,
+  settings: Settings,
+): Promise<{ changes: SettingChange[]; notes: string[] }> {
+  if (settings.get(REPLICATE_THIN) !== undefined || nodesWithThin(await cluster.config()).length < 2)
+    return { changes: [], notes: [] };
+  const error = await obstacleOf(() => assertNoOlderNodes(cluster));
+  if (!error) return { changes: [[REPLICATE_THIN, "on"]], notes: [] };
+  const { message, fix } = summaryOf(error);
+  return {
+    changes: [],
+    notes: [`!! Guests on LVM-thin are left out, because ${message}.`, `   Fix: ${fix}. Then run: ${OPT_IN}`],
+  };
+}

@@ -1,0 +1,216 @@
+/**
+ * One sync of a guest to one node. It derives its progress from the volumes, so it can be killed anywhere:
+ *
+ * 1. It saves a replica that must not be replaced (last-replica.ts).
+ * 2. It finishes the transfer that an earlier run has begun.
+ * 3. It takes a version, unless the guest is unchanged (unchanged.ts), and sends it if there is room (admit.ts).
+ * 4. It deletes the older syncs, and lets the target's points follow the source's (follow.ts).
+ */
+
+import type { Cluster } from "../../cluster/cluster.ts";
+import { assertNotMoved } from "../../cluster/sites/moved.ts";
+import { UserError } from "../../errors.ts";
+import { startComparison } from "../../holds/install.ts";
+import { readOwner } from "../../pve/files/pve-files.ts";
+import { volumeName } from "../../pve/guests/storage.ts";
+import type { PveNode } from "../../pve/nodes.ts";
+import type { ReplicaId } from "../../pve/replication/jobs.ts";
+import { readFailovers, readOpenFailovers } from "../../state/records/failover-file.ts";
+import { oldDisksOf } from "../../state/records/failovers.ts";
+import { GUEST_COPIES } from "../../state/records/hold-units.ts";
+import { isBeingHandedOver } from "../../state/records/migration.ts";
+import { isThin } from "../../storage-tools/volume-names.ts";
+import { replicatedGuest } from "../replicated-guest.ts";
+import { assertWorthTrying, sendSync } from "./admit.ts";
+import { dropUnsent, fetchPoints, prunePoints, pruneSyncs, sendPoints } from "./follow.ts";
+import { isLinked, liveVolumes } from "./history.ts";
+import { findIrreplaceable, saveDiffering, saveReplica } from "./last-replica.ts";
+import { isAmong } from "./layout.ts";
+import { type Pair, readPair, type Side } from "./pair.ts";
+import { readPlacedPair } from "./places.ts";
+import { assertCountLeft } from "./refusals.ts";
+import { followNames } from "./renamed.ts";
+import type { SendOptions } from "./send.ts";
+import { lvOf, type StoredVersion } from "./store.ts";
+import { noVolume, takeVersion, whyBusy } from "./take.ts";
+import { confirmUnchanged } from "./unchanged.ts";
+
+interface SyncOptions extends SendOptions {
+  /** No command waits for this run. */
+  readonly isScheduled?: boolean;
+  /** This is told the reason for "busy". */
+  onWait?(reason: string): void;
+  /** This is told about a version before it is sent, and says whether to go ahead. */
+  mayBegin?(version: StoredVersion): Promise<boolean>;
+}
+
+/** A job, or an initial sync, which has no ID. */
+type Job = ReplicaId & { readonly id?: string | undefined; readonly limitMbit?: number | undefined };
+type Outcome = { readonly timeMs: number } | "busy" | "stopped";
+
+/** Returns the time of the replica's data. Only one may run for a guest and a target. Throws E_MEMBER_UNREACHED, E_NODE_MOVED or E_COPY_*. */
+export async function syncOnce(cluster: Cluster, job: Job, given: SyncOptions = {}): Promise<Outcome> {
+  const wait = (reason: string) => {
+    given.onWait?.(reason);
+    return "busy" as const;
+  };
+  const pair = await readPlacedPair(cluster, job);
+  const { guest, source, target } = pair;
+  if (source.node.name === target.node.name) return "stopped";
+  // This also keeps the replica of an unchanged guest from counting as current.
+  await assertNotMoved(source.node, target.node);
+  const reason = (await whyBusy(source.node, guest)) ?? (await whyRefused(pair));
+  if (reason) return wait(reason);
+  const volumes = thinVolumes(pair);
+  if (!(await saveOwnReplica(pair))) return wait(`${guest.home} is saving its former replica`);
+  const irreplaceable = await findIrreplaceable(pair);
+  if (!irreplaceable) await saveDiffering(pair);
+  if (irreplaceable && (await isBeingSetAside(pair)))
+    return wait(`${job.target} is saving its former replica`);
+  if (irreplaceable) await saveReplica(pair, irreplaceable);
+  else if (hasArrivedByProxmox(pair) && (await followNames(target.node, target.store, guest)))
+    return syncOnce(cluster, job, given);
+  // Deleting points is one way in which the owner makes room there.
+  else if (target.replica?.takenOn === guest.home && (await prunePoints(pair)))
+    return syncOnce(cluster, job, given);
+
+  const options: SendOptions = {
+    ...given,
+    limitMbit: given.limitMbit ?? job.limitMbit,
+    mustStop: async () =>
+      (await given.mustStop?.()) || (await readOwner(target.node, guest.id)) !== guest.home,
+  };
+  const begun = findBegun(source, target, volumes);
+  const unchanged =
+    begun || irreplaceable
+      ? undefined
+      : await confirmUnchanged(pair, { volumes, job: job.id, mayBeRunning: given.isScheduled === true });
+  for (const { node, store } of unchanged ? [] : [source, target])
+    await assertCountLeft(node, store, volumes, given.purpose === "command" ? "command" : "sync");
+  if (!unchanged && !given.purpose) await assertWorthTrying(pair, volumes, job.id);
+  const version = begun ?? unchanged ?? (await takeFor(pair, job.id));
+  if (typeof version === "string") return wait("Proxmox is changing the guest");
+  if (!unchanged) {
+    if (given.mayBegin && !(await given.mayBegin(version))) return "stopped";
+    if (!(await fetchPoints(pair, version, options))) return "stopped";
+    if (!(await sendSync(pair, version, job.id, options))) return "stopped";
+  }
+  const after = unchanged ? pair : await readPair(cluster, job, source.store.onlyGuest !== undefined);
+  if (after.guest.home !== guest.home || after.target.replica?.id !== version.id) return "stopped";
+  if (!unchanged && (await whyRefused(after))) return "stopped";
+  // A comparison may have ended during the transfer.
+  if (!irreplaceable) await saveDiffering(after);
+  await prunePoints(after);
+  await pruneSyncs(after, version, options);
+  if (begun) return syncOnce(cluster, job, given);
+  await sendPoints(after, version, job.id, options);
+  return { timeMs: version.timeMs };
+}
+
+/** Disks that tailmox has made or brought back have kept their names. */
+function hasArrivedByProxmox({ guest, source, target }: Pair): boolean {
+  const tags = liveVolumes(guest, source.store.lvs).flatMap((lv) => lv.tags);
+  return target.replica?.takenOn !== guest.home && !tags.some((tag) => tag.startsWith("tmx."));
+}
+
+/** Throws E_COPY_STORAGE if the guest can no longer be replicated in this way. */
+function thinVolumes({ config, guest, source, target: { node } }: Pair): string[] {
+  const volumes = replicatedGuest(guest, config, node.name).volumes.map(({ dataset }) => dataset);
+  if (!volumes.every(isThin)) throw otherKind({ guest: guest.id, target: node.name });
+  // Without its pool, the node would seem to have deleted all of the guest's points.
+  const absent = volumes.find((name) => !source.store.volumes.has(name));
+  if (absent !== undefined) throw noVolume(guest, guest.home, absent);
+  return volumes;
+}
+
+export function otherKind({ guest, target }: ReplicaId): UserError {
+  return new UserError(
+    "E_COPY_STORAGE",
+    `the job of guest ${guest} is for another kind of storage than its disks`,
+    {
+      likely: "its disks have been moved between LVM-thin and ZFS",
+      fix: `delete the old replica, and send a new one: tailmox replicate --remove ${guest} ${target}; tailmox replicate ${guest} ${target}`,
+    },
+  );
+}
+
+/** Why the target takes no sync now. If a disk is left over there, this also has it compared. */
+async function whyRefused({
+  cluster,
+  guest,
+  target: { node, store, versions },
+}: Pair): Promise<string | undefined> {
+  if ((await readOwner(node, guest.id)) !== guest.home)
+    return `${node.name} does not regard ${guest.home} as the guest's node`;
+  // The guest has run on these, and their versions are needed to find out what it has written.
+  const used = store.lvs.filter(
+    (lv) =>
+      guest.disks.some(({ dataset }) => dataset === lv.name) &&
+      versions.some(({ disks }) => disks.some((disk) => isLinked(disk, [lv]))),
+  );
+  const staying =
+    used.length > 0 ? (await readFailovers(cluster.here, guest.id)).flatMap(oldDisksOf).map(volumeName) : [];
+  const isLeftOver = used.some((lv) => !staying.includes(lvOf(lv).name));
+  if (isLeftOver) await compareLeftOver(cluster, node, guest.id);
+  const isUnsaved = isLeftOver || versions.some(({ isHeld }) => isHeld);
+  return isUnsaved ? `${node.name} has data of the guest that has not been saved yet` : undefined;
+}
+
+/** A killed migration leaves disks on its target without an outage, so nothing else would start this. */
+async function compareLeftOver({ here }: Cluster, node: PveNode, guest: string): Promise<void> {
+  if ((await isBeingHandedOver(here, guest)) || (await readOpenFailovers(here, guest)).length > 0) return;
+  await startComparison(node);
+}
+
+/** A guest may have been moved to its replica, and have been given other disks there. Returns false if that has to wait. */
+async function saveOwnReplica(pair: Pair): Promise<boolean> {
+  const { guest, source, target } = pair;
+  const { replica } = source;
+  if (!replica || replica.takenOn === guest.home || isAmong(target.versions, replica)) return true;
+  const own = { ...pair, target: source };
+  const irreplaceable = await findIrreplaceable(own);
+  if (irreplaceable && (await isBeingSetAside(own))) return false;
+  if (irreplaceable) await saveReplica(own, irreplaceable);
+  return true;
+}
+
+/** The target does that itself if it has seen the guest being deleted. */
+async function isBeingSetAside({ guest, target }: Pair): Promise<boolean> {
+  return (await target.node.list(GUEST_COPIES)).some(
+    (name) => name.startsWith(`${guest.id}.`) && name.endsWith(".former"),
+  );
+}
+
+/** The version that waits to be sent to the target, unless it has a disk that is no longer wanted. */
+export function findUnsent(
+  source: Side,
+  target: Side,
+  volumes: readonly string[],
+): StoredVersion | undefined {
+  return source.versions.findLast(
+    ({ takenOn, takenFor, serial, disks }) =>
+      takenOn === source.node.name &&
+      takenFor === target.node.name &&
+      serial > (target.replica?.serial ?? 0) &&
+      disks.every(
+        ({ volume, lv }) => volumes.includes(volume) && lv.origin === source.store.lvNameOf(volume),
+      ),
+  );
+}
+
+function findBegun(source: Side, target: Side, volumes: readonly string[]): StoredVersion | undefined {
+  const unsent = findUnsent(source, target, volumes);
+  return unsent && isAmong(target.unfinished, unsent) ? unsent : undefined;
+}
+
+/** Takes a new version in the place of any that has not reached the target. */
+export async function takeFor(pair: Pair, job: string | undefined): ReturnType<typeof takeVersion> {
+  const { cluster, guest, target } = pair;
+  const version = await takeVersion(cluster, guest, thinVolumes(pair), {
+    target: target.node,
+    known: target.versions,
+    job,
+  });
+  if (typeof version !== "string") await dropUnsent(pair);
+  return version;
+}

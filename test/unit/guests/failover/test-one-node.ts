@@ -1,8 +1,0 @@
-import { type TestOptions, testFailovers } from "../../../../src/guests/test-failover/test-failover.ts";
-import type { Ui } from "../../../../src/host/ui.ts";
-import type { Cluster } from "../../../../src/model/cluster.ts";
-
-/** Tests the failover of `options.node` alone. Returns undefined for a dry run. */
-export async function testFailover(cluster: Cluster, options: TestOptions, ui: Ui) {
-  return (await testFailovers(cluster, options, [options.node], ui))?.[0];
-}
