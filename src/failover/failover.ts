@@ -33,7 +33,7 @@ import { assertUnmasked } from "../host/mask.ts";
 import { restartService } from "../host/service.ts";
 import { applySteps, type Step } from "../host/step.ts";
 import { agreed, type Progress, type Ui } from "../host/ui.ts";
-import { protectionPart } from "../parts/holds.ts";
+import { holdServicePart } from "../parts/holds.ts";
 import { partSteps } from "../parts/steps.ts";
 import { readDatabase } from "../pve/database.ts";
 import { type GuestSetup, readSetup } from "../pve/guests/guest.ts";
@@ -192,7 +192,7 @@ async function failOverOnce(
   const stepsFor = async (chosen: Candidates) => {
     const steps = [
       // It keeps a copy of /etc/pve as it is before the first change.
-      ...(await partSteps(protectionPart, [here])),
+      ...(await partSteps(holdServicePart, [here])),
       ...(partition.quorate ? [] : [forceQuorum(partition)]),
       ...(await leftoverSteps(cluster, remaining, nodes, chosen.placed)),
       ...(await failoverSteps(cluster, remaining, { ...outage, ...lasting }, chosen, {

@@ -9,7 +9,7 @@ import type { Host } from "../host/host.ts";
 import { programSteps } from "../host/program.ts";
 import { startService } from "../host/service.ts";
 import { joinResults, type Step, type StepResult } from "../host/step.ts";
-import { protectionPart } from "../parts/holds.ts";
+import { holdServicePart } from "../parts/holds.ts";
 import { partSteps } from "../parts/steps.ts";
 import { readGuestNumbers } from "../pve/files/pve-files.ts";
 import { allVolumesOf, isImage, snapshotNames } from "../pve/guests/config.ts";
@@ -105,7 +105,7 @@ export async function failoverSteps(
     ...startSteps(cluster, [...new Set(toAdjust)], toStart, points, failures, allowances?.acceptRisks),
     // This comes last, because copying tailmox over a slow link must not delay the guests.
     ...(await partSteps(
-      protectionPart,
+      holdServicePart,
       remaining.filter(({ name }) => name !== cluster.here.name),
     )),
   ];

@@ -11,7 +11,7 @@ import { dataChecks, lostLogs } from "./checks/data.ts";
 import { failoverChecks } from "./checks/failovers.ts";
 import { haWithoutSpareVote } from "./checks/fencing.ts";
 import { lanLockedOut, tailnetFiltered } from "./checks/firewall.ts";
-import { protectionChecks } from "./checks/holds.ts";
+import { holdChecks } from "./checks/holds.ts";
 import { fillingFileSystems, hostChecks } from "./checks/host.ts";
 import { instanceChecks } from "./checks/instances.ts";
 import { lanFallbackChecks } from "./checks/lan-fallback.ts";
@@ -65,7 +65,7 @@ export const CHECKS: readonly Check[] = [
   savedSpaceFindings,
   testFailoverFindings,
   mergeConflicts,
-  ...protectionChecks,
+  ...holdChecks,
   ...dataChecks,
   unreadableFiles,
   recordedSettingFindings,

@@ -24,7 +24,7 @@ import { failsOverOnlyByName } from "../placement/routers.ts";
 import { isSet, sizeOf } from "../pve/guests/config.ts";
 import type { GuestSetup } from "../pve/guests/guest.ts";
 import { leftOutDisks, stepOf } from "../replica-plan/plan.ts";
-import type { ProtectionPlan } from "../replica-plan/types.ts";
+import type { ReplicaPlan } from "../replica-plan/types.ts";
 import { isClone } from "../versions/clone-config.ts";
 
 export interface GuestProtection {
@@ -186,7 +186,7 @@ export function protectionReport(assessment: Assessment, nowMs: number): Protect
   };
 }
 
-function replicaReport(plan: ProtectionPlan) {
+function replicaReport(plan: ReplicaPlan) {
   const disks = plan.disks.map((disk) => ({
     key: disk.volume.slot,
     volume: disk.volume.volid,

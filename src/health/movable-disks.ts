@@ -11,7 +11,7 @@ import { fateOf } from "../placement/storage-fate.ts";
 import { isAvailableOn, isShared, storageOf } from "../pve/guests/storage.ts";
 import { jobsOf } from "../pve/replication/jobs.ts";
 import { onlineNode } from "../quorum/splits/online.ts";
-import { planProtection } from "../replica-plan/plan.ts";
+import { planReplica } from "../replica-plan/plan.ts";
 import { whyOf } from "../replica-plan/wording.ts";
 import { AUTO_REPLICATE } from "../state/settings/keys.ts";
 import type { Finding } from "./finding.ts";
@@ -27,7 +27,7 @@ export async function readMoves(
   const candidates = guests.filter(
     (guest) =>
       !hasNoReplicaTag(guest) &&
-      names.some((name) => name !== guest.home && moveOf(planProtection(guest, facts, name), "unmeasured")),
+      names.some((name) => name !== guest.home && moveOf(planReplica(guest, facts, name), "unmeasured")),
   );
   if (candidates.length === 0) return [];
   const nodes = await Promise.all(

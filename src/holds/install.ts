@@ -70,7 +70,7 @@ const FILES = [
 ];
 
 /** The files alone prove nothing, because an update may have been interrupted before the restart. */
-export async function hasCurrentProtection(node: Reader): Promise<boolean> {
+export async function hasCurrentHoldService(node: Reader): Promise<boolean> {
   const [isRunning, hasCurrentFiles] = await Promise.all([
     isActive(node, PROTECT_UNIT),
     hasFiles(node, FILES),
@@ -82,7 +82,7 @@ export async function hasCurrentProtection(node: Reader): Promise<boolean> {
   );
 }
 
-export async function startProtection(node: Host): Promise<void> {
+export async function startHoldService(node: Host): Promise<void> {
   await node.change({ what: `start ${PROTECT_UNIT}`, undo: `sh ${SCRIPT_PATH} remove` }, async (writer) => {
     // The files are flushed because the protection is needed most at the boot after a power failure.
     await installUnit(writer, {
@@ -97,19 +97,19 @@ export async function startProtection(node: Host): Promise<void> {
 }
 
 /** Starts the service's scripts again, also if all its files are in place. */
-export async function restartProtection(node: Host): Promise<void> {
+export async function restartHoldService(node: Host): Promise<void> {
   await assertUnmasked(node, [PROTECT_UNIT]);
   await node.change({ what: `restart ${PROTECT_UNIT}`, undo: "nothing to undo" }, (writer) =>
     runOrThrow(writer, ["systemctl", "restart", PROTECT_UNIT], failure, { timeoutMs: 90_000 }),
   );
 }
 
-export async function hasProtection(node: Reader): Promise<boolean> {
+export async function hasHoldService(node: Reader): Promise<boolean> {
   return (await node.text(SCRIPT_PATH)) !== undefined;
 }
 
 /** Releases the holds of a standalone host. Throws E_COPY_IN_THE_WAY on a cluster node that still has some. */
-export async function removeProtection(node: Host): Promise<void> {
+export async function removeHoldService(node: Host): Promise<void> {
   const { exitCode, stderr } = await node.change(
     { what: `remove ${PROTECT_UNIT}`, undo: "tailmox up" },
     (writer) => writer.run(["sh", SCRIPT_PATH, "remove"], { timeoutMs: 600_000 }),

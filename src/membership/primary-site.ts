@@ -14,7 +14,7 @@ import { backupPath } from "../host/host.ts";
 import { newerThere } from "../host/program.ts";
 import { applySteps, type Plan, type Step } from "../host/step.ts";
 import { agreed, type Consent, type Ui } from "../host/ui.ts";
-import { protectionPart } from "../parts/holds.ts";
+import { holdServicePart } from "../parts/holds.ts";
 import { partSteps } from "../parts/steps.ts";
 import { parseCorosyncConf, parseSections, sectionAt, withVotes } from "../pve/corosync/conf.ts";
 import { HA_RESOURCES, hasHaResources } from "../pve/ha/resources.ts";
@@ -133,7 +133,7 @@ export async function setPrimarySite(
 
 /** A failover stands only if both nodes keep their copies of /etc/pve, and the primary waits for the other at boot. */
 async function guardSteps(hosts: readonly Host[], primary: Host): Promise<Step[]> {
-  const steps = await partSteps(protectionPart, hosts, hosts);
+  const steps = await partSteps(holdServicePart, hosts, hosts);
   if ((await hasCurrentDropIn(primary)) || (await newerThere(primary, VERSION))) return steps;
   const dropIn: Step = {
     name: "corosync drop-in",

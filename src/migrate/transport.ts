@@ -9,7 +9,7 @@ import type { GuestSetup } from "../pve/guests/guest.ts";
 import { datasetIn, isThinGuest } from "../pve/guests/storage.ts";
 import { replicaStorage } from "../pve/guests/storage-on-node.ts";
 import { findJob, jobsOf } from "../pve/replication/jobs.ts";
-import { blockingDisks, planProtection, replicatedDisks } from "../replica-plan/plan.ts";
+import { blockingDisks, planReplica, replicatedDisks } from "../replica-plan/plan.ts";
 import { fixOf, whyOf } from "../replica-plan/wording.ts";
 import { findSyncs, type PlannedSync } from "../replication/plan.ts";
 import type { Replica } from "../storage/replicas.ts";
@@ -46,7 +46,7 @@ export async function findTransport(
     initialSyncs: undefined,
     fullCopy: await planFullCopy(route, reason, []),
   });
-  const plan = planProtection(guest, config, target);
+  const plan = planReplica(guest, config, target);
   const obstacle = await obstacleOf(async () => replicatedGuest(guest, config, target));
   // Proxmox runs its job to the target in every migration, and a full copy would break those to other nodes.
   const hasZfsJob = jobsOf(config, guest.id).some(({ kind }) => kind === "zfs");

@@ -22,7 +22,7 @@ import {
   writeSettings,
 } from "../state/settings/settings.ts";
 import { VERSION } from "../version.ts";
-import { protectionPart } from "./holds.ts";
+import { holdServicePart } from "./holds.ts";
 import type { Part, PartStep, RequestedPart } from "./part.ts";
 
 export type NodeReport =
@@ -154,7 +154,7 @@ export async function settingSteps(
   const stored = differing.length > 0 ? [store] : [];
   return parts.length === 0
     ? stored
-    : [...(await partSteps(protectionPart, [here], [here])), ...stored, apply];
+    : [...(await partSteps(holdServicePart, [here], [here])), ...stored, apply];
 }
 
 /**

@@ -4,7 +4,7 @@ import type { CardReach } from "../cluster/guests/reach.ts";
 import { listed } from "../format.ts";
 import type { Backup, NodeBackups } from "../pve/guests/backups.ts";
 import type { GuestSetup } from "../pve/guests/guest.ts";
-import type { ProtectionPlan, Reason } from "../replica-plan/types.ts";
+import type { Reason, ReplicaPlan } from "../replica-plan/types.ts";
 import type { NodeFacts } from "./node-facts.ts";
 
 /** The data from which the guest would start. */
@@ -106,7 +106,7 @@ export interface Assessment {
   /** What else the user must know before agreeing. */
   readonly remarks: readonly string[];
   /** What a replica on that node has or would have. Only the assessment of a failover has it. */
-  readonly plan?: ProtectionPlan | undefined;
+  readonly plan?: ReplicaPlan | undefined;
   /** In a prediction: it is a router that a failover leaves out unless the user names it. */
   readonly onlyByName?: true;
 }

@@ -20,7 +20,7 @@ import type { AdjustmentRecord } from "../state/records/adjustments.ts";
 import { COPIES_STORAGE, NO_BACKUP_TAG, STOP_TAG } from "../state/records/backup-copies.ts";
 import { isTestVmid } from "../state/records/scheduled-tests.ts";
 import { isDaily } from "./backup-age.ts";
-import { planProtection, stepOf } from "./plan.ts";
+import { planReplica, stepOf } from "./plan.ts";
 
 export type BackupPlan =
   | {
@@ -113,7 +113,7 @@ function getsReplica(guest: GuestSetup, facts: BackupFacts, targets: readonly st
   const jobs = jobsOf(cluster, guest.id).filter(({ isBeingRemoved }) => !isBeingRemoved);
   const isComing = () => facts.awaitsReplica(guest) && !awaitsItsStorages(cluster, adjustments, guest);
   return targets.some((node) => {
-    const plan = planProtection(guest, cluster, node);
+    const plan = planReplica(guest, cluster, node);
     return (
       stepOf(plan) !== "none" && (jobs.some(({ target }) => target === node) || (!plan.mayHang && isComing()))
     );

@@ -5,15 +5,12 @@ import { gather, type Probe } from "../host/gather.ts";
 import type { Reader } from "../host/host.ts";
 import { unix } from "../host/unix-text.ts";
 import { leftOutDisks } from "./plan.ts";
-import type { ProtectionPlan } from "./types.ts";
+import type { ReplicaPlan } from "./types.ts";
 
 /** Adding up a directory on a hard disk can take hours. Its file system then gives an upper limit. */
 const SECONDS = 3;
 
-export function measureBindMounts(
-  home: Reader,
-  plans: readonly ProtectionPlan[],
-): Promise<Map<string, string>> {
+export function measureBindMounts(home: Reader, plans: readonly ReplicaPlan[]): Promise<Map<string, string>> {
   const disks = plans.flatMap(leftOutDisks).filter(({ reason }) => reason === "bind-mount");
   return measureDirectories(home, [...new Set(disks.map(({ volume }) => volume.volid))]);
 }

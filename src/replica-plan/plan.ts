@@ -40,13 +40,13 @@ import { kindOfStorage, type Question, remedyFor, withRoom } from "./remedies.ts
 import type {
   PlanFacts,
   PlannedDisk,
-  ProtectionPlan,
   Reason,
+  ReplicaPlan,
   ReplicatedDisk,
   UnreplicatedDisk,
 } from "./types.ts";
 
-export function planProtection(guest: GuestSetup, given: PlanFacts, target: string): ProtectionPlan {
+export function planReplica(guest: GuestSetup, given: PlanFacts, target: string): ReplicaPlan {
   const { targetStorages: theirs } = given;
   const facts = theirs ? { ...given, storages: joined(given.storages, guest.home, theirs, target) } : given;
   const usable = usableStorages(facts.storages, guest, target);
@@ -62,12 +62,12 @@ export function planProtection(guest: GuestSetup, given: PlanFacts, target: stri
   return { guest, target, kind, disks: [...withRoom(question, disks), ...rawMountsOf(guest)], mayHang };
 }
 
-export function replicatedDisks({ disks }: ProtectionPlan): ReplicatedDisk[] {
+export function replicatedDisks({ disks }: ReplicaPlan): ReplicatedDisk[] {
   return disks.filter((disk) => disk.fate === "replicated");
 }
 
 /** What the owner has to know that the replica lacks. */
-export function leftOutDisks({ disks }: ProtectionPlan): UnreplicatedDisk[] {
+export function leftOutDisks({ disks }: ReplicaPlan): UnreplicatedDisk[] {
   return disks
     .flatMap((disk) =>
       disk.fate === "left-out" && disk.use !== "former" && disk.use !== "memory" ? disk : [],
@@ -79,7 +79,7 @@ export function leftOutDisks({ disks }: ProtectionPlan): UnreplicatedDisk[] {
  * The disks that keep the guest from having a replica from which it can start. A system disk on shared storage is among
  * them only if the target cannot use that storage, or if there is nothing else to replicate.
  */
-export function blockingDisks(plan: ProtectionPlan): UnreplicatedDisk[] {
+export function blockingDisks(plan: ReplicaPlan): UnreplicatedDisk[] {
   const isUseful = ({ storageId }: GuestVolume) =>
     replicatedDisks(plan).length > 0 &&
     plan.guest.sharedStorages.some((one) => one.id === storageId && isAvailableOn(one, plan.target));
@@ -90,7 +90,7 @@ export function blockingDisks(plan: ProtectionPlan): UnreplicatedDisk[] {
   });
 }
 
-export function stepOf(plan: ProtectionPlan): "replica" | "partial-replica" | "none" {
+export function stepOf(plan: ReplicaPlan): "replica" | "partial-replica" | "none" {
   if (blockingDisks(plan).length > 0 || replicatedDisks(plan).length === 0) return "none";
   return leftOutDisks(plan).length > 0 ? "partial-replica" : "replica";
 }

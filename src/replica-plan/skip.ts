@@ -10,9 +10,9 @@ import { editPveFile } from "../pve/files/write.ts";
 import { isReplicated, parseGuestConfig, volumesOf, withProperty } from "../pve/guests/config.ts";
 import { withSettings } from "../pve/guests/edit-config.ts";
 import { configPath } from "../pve/guests/guest.ts";
-import type { ProtectionPlan } from "./types.ts";
+import type { ReplicaPlan } from "./types.ts";
 
-export function skipSteps(plans: readonly ProtectionPlan[]): Step[] {
+export function skipSteps(plans: readonly ReplicaPlan[]): Step[] {
   return plans.flatMap(({ guest, disks }): Step[] => {
     const volumes = disks.flatMap((disk) =>
       disk.fate !== "replicated" && disk.needsSkip ? disk.volume : [],

@@ -7,7 +7,7 @@ import type { ClusterConfig } from "../pve/nodes.ts";
 import type { JobKind } from "../pve/replication/jobs.ts";
 import type { Conversion } from "./zfs-advice.ts";
 
-export interface ProtectionPlan {
+export interface ReplicaPlan {
   readonly guest: GuestSetup;
   readonly target: string;
   /** The kind of job that the guest gets, once nothing blocks it. */

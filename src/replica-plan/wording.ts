@@ -12,17 +12,17 @@ import { snapshotsOf } from "../pve/guests/storage-on-node.ts";
 import { GUEST_DISKS } from "../pve/traits/content-types.ts";
 import { moveAdvice, moveToThinAdvice } from "./move-advice.ts";
 import { blockingDisks, leftOutDisks } from "./plan.ts";
-import type { ProtectionPlan, UnreplicatedDisk } from "./types.ts";
+import type { ReplicaPlan, UnreplicatedDisk } from "./types.ts";
 
 /** Such as "scsi1 is on hdd, which is neither ZFS nor LVM-thin". It names no figure that varies. */
-export function whyOf(plan: ProtectionPlan, disk: UnreplicatedDisk): string {
+export function whyOf(plan: ReplicaPlan, disk: UnreplicatedDisk): string {
   const why = reasonText(plan, disk);
   if (disk.fate !== "blocks" || disk.use !== "former") return why;
   const snapshots = snapshotsOf(plan.guest, disk.volume.volid);
   return `in ${snapshots.length > 0 ? `the snapshot ${listed(snapshots)}` : "a pending change"}, ${why}`;
 }
 
-function reasonText({ guest, target }: ProtectionPlan, { volume, reason, remedy }: UnreplicatedDisk): string {
+function reasonText({ guest, target }: ReplicaPlan, { volume, reason, remedy }: UnreplicatedDisk): string {
   const { slot, volid, storageId: id } = volume;
   switch (reason) {
     case "bind-mount":
@@ -66,7 +66,7 @@ export function refersOn({ volume, remedy }: UnreplicatedDisk): boolean {
   );
 }
 
-export function fixOf(plan: ProtectionPlan, disk: UnreplicatedDisk): string {
+export function fixOf(plan: ReplicaPlan, disk: UnreplicatedDisk): string {
   const { guest, target } = plan;
   const { volume, remedy } = disk;
   const { slot } = volume;
@@ -116,7 +116,7 @@ const BACK_UP_DISKS =
   'set "Backup" on the disks that are left out, and back them up to a storage at another site (tailmox help backups)';
 
 function backUpAdvice(
-  { target }: ProtectionPlan,
+  { target }: ReplicaPlan,
   { volume, use, reason }: UnreplicatedDisk,
   tooLargeFor: { readonly storage: string; readonly node: string } | undefined,
 ): string {
@@ -145,7 +145,7 @@ function setReplicate(
 export const MAY_HANG = "it has the feature FUSE, and could hang when a replication run freezes it";
 
 /** Why the guest gets no replica, and what to do. It is undefined if nothing is in the way. */
-export function describeObstacles(plan: ProtectionPlan): { why: string; fix: string } | undefined {
+export function describeObstacles(plan: ReplicaPlan): { why: string; fix: string } | undefined {
   const disks = blockingDisks(plan);
   if (disks.length === 0) return undefined;
   return {
@@ -159,7 +159,7 @@ export function describeObstacles(plan: ProtectionPlan): { why: string; fix: str
  * configuration does not state.
  */
 export function formatLeftOut(
-  plan: ProtectionPlan,
+  plan: ReplicaPlan,
   disks: readonly UnreplicatedDisk[] = leftOutDisks(plan),
   measured?: ReadonlyMap<string, string>,
 ): string {

@@ -12,7 +12,7 @@ import { isReplicated } from "../pve/guests/config.ts";
 import type { ClusterConfig } from "../pve/nodes.ts";
 import { measureBindMounts } from "../replica-plan/measure.ts";
 import { leftOutDisks, PASSED_OVER, replicatedDisks } from "../replica-plan/plan.ts";
-import type { ProtectionPlan } from "../replica-plan/types.ts";
+import type { ReplicaPlan } from "../replica-plan/types.ts";
 import { formatLeftOut } from "../replica-plan/wording.ts";
 import type { Problem } from "../state/problem.ts";
 import { REPLICA_CHANGED, type ReplicaRecord } from "../state/records/replicas.ts";
@@ -38,10 +38,10 @@ const WITHOUT_DATA =
   "That data needs a backup at another site. A failover asks before it starts a guest without it, and the failback gives it back. Such a guest counts as protected only after: tailmox replicate --leave-out VMID";
 
 /** The step that keeps the disks of `leftOutLines` from being reported again. */
-export async function toldSteps({ here }: ClusterConfig, plans: readonly ProtectionPlan[]): Promise<Step[]> {
+export async function toldSteps({ here }: ClusterConfig, plans: readonly ReplicaPlan[]): Promise<Step[]> {
   const partial = plans.filter((plan) => leftOutDisks(plan).length > 0);
   const records = partial.length > 0 ? await readRecords(here).catch(unlessDamaged) : undefined;
-  const told = (stored: ReplicaRecord | undefined, plan: ProtectionPlan): ReplicaRecord => {
+  const told = (stored: ReplicaRecord | undefined, plan: ReplicaPlan): ReplicaRecord => {
     const record = recordOf(stored, plan.guest);
     const ids = new Set([...(record.lacks ?? []).map(({ id }) => id), ...idsOf([plan])]);
     return { ...record, lacks: [...ids].map((id) => ({ id })) };
@@ -63,7 +63,7 @@ export async function toldSteps({ here }: ClusterConfig, plans: readonly Protect
   return [step];
 }
 
-function idsOf(plans: readonly ProtectionPlan[]): string[] {
+function idsOf(plans: readonly ReplicaPlan[]): string[] {
   return [...new Set(plans.flatMap(leftOutDisks).map(({ volume }) => volume.volid))];
 }
 
@@ -76,7 +76,7 @@ const PAUSE_MS = 3 * 3_600_000;
  * Adds the disks that the plans of the guest's jobs have begun to leave out. A disk that the guest no longer names stays
  * known, because a failover takes it out of the configuration for a while.
  */
-export function withLeftOut(record: ReplicaRecord, plans: readonly ProtectionPlan[]): ReplicaRecord {
+export function withLeftOut(record: ReplicaRecord, plans: readonly ReplicaPlan[]): ReplicaRecord {
   if (plans.length === 0) return record;
   const present = idsOf(plans);
   const sent = plans.flatMap(replicatedDisks).map(({ volume }) => volume.volid);
@@ -92,7 +92,7 @@ export function withLeftOut(record: ReplicaRecord, plans: readonly ProtectionPla
 type Lacks = NonNullable<ReplicaRecord["lacks"]>;
 
 /** A job that is seen for the first time may be the owner's own, or years old. What any job passes over is no change then. */
-function knownAtFirst(plans: readonly ProtectionPlan[]): Lacks {
+function knownAtFirst(plans: readonly ReplicaPlan[]): Lacks {
   const disks = plans
     .flatMap(leftOutDisks)
     .filter(({ volume, reason }) => !isReplicated(volume) || PASSED_OVER.includes(reason));
@@ -103,7 +103,7 @@ function isWithin(sinceMs: number | undefined, spanMs: number): boolean {
   return sinceMs !== undefined && Math.abs(clock.now() - sinceMs) < spanMs;
 }
 
-export function leftOutProblems({ lacks = [] }: ReplicaRecord, plans: readonly ProtectionPlan[]): Problem[] {
+export function leftOutProblems({ lacks = [] }: ReplicaRecord, plans: readonly ReplicaPlan[]): Problem[] {
   const recent = lacks.filter(({ foundMs }) => isWithin(foundMs, REPORTED_MS)).map(({ id }) => id);
   return plans
     .flatMap((plan): Problem[] => {

@@ -17,7 +17,7 @@ import { interval, longTime, size } from "../format.ts";
 import { clock } from "../host/clock.ts";
 import type { Host } from "../host/host.ts";
 import type { Plan, Step } from "../host/step.ts";
-import { protectionPart } from "../parts/holds.ts";
+import { holdServicePart } from "../parts/holds.ts";
 import { partSteps } from "../parts/steps.ts";
 import { readSetup } from "../pve/guests/guest.ts";
 import { addressOf, type ClusterConfig } from "../pve/nodes.ts";
@@ -211,7 +211,7 @@ export async function planSyncs(
     source,
     target,
   ]);
-  const steps = await partSteps(protectionPart, nodes, sourcesOf(planned));
+  const steps = await partSteps(holdServicePart, nodes, sourcesOf(planned));
   steps.push(...(await thinServiceSteps([...planned.map(({ facts }) => facts), ...replicated])));
   for (const source of sourcesOf(planned)) {
     const own = planned.filter(({ facts }) => facts.source.name === source.name);

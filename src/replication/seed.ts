@@ -6,7 +6,7 @@ import { size } from "../format.ts";
 import type { Host } from "../host/host.ts";
 import { assertNotStopped } from "../host/interrupt.ts";
 import type { Plan, Step } from "../host/step.ts";
-import { protectionPart } from "../parts/holds.ts";
+import { holdServicePart } from "../parts/holds.ts";
 import { partSteps } from "../parts/steps.ts";
 import type { ClusterConfig, PveNode } from "../pve/nodes.ts";
 import type { ReplicaId } from "../pve/replication/jobs.ts";
@@ -55,7 +55,7 @@ export async function planSeedTo(
   }
   if (planned.length === 0) return { title: "Plan", steps: [], losses: [] };
   const steps = [
-    ...(await partSteps(protectionPart, [here], [here])),
+    ...(await partSteps(holdServicePart, [here], [here])),
     ...(await thinServiceSteps(planned.map(({ facts }) => facts))),
     ...planned.map((one) => writeStep(cluster, config, one, mountPoint)),
   ];
@@ -163,7 +163,7 @@ export async function planSeedFrom(cluster: Cluster, mountPoint: string): Promis
   return {
     title: "Plan",
     steps: [
-      ...(await partSteps(protectionPart, [here])),
+      ...(await partSteps(holdServicePart, [here])),
       ...(await thinServiceSteps(planned.map(({ facts }) => facts))),
       ...steps,
     ],

@@ -1,7 +1,7 @@
 /** Decides whether a node may apply the settings now. Each reason completes the sentence "It waits, because ...". */
 
 import type { Cluster } from "../cluster/cluster.ts";
-import { hasProtection } from "../holds/install.ts";
+import { hasHoldService } from "../holds/install.ts";
 import type { Reader } from "../host/host.ts";
 import { commandAmong } from "../parts/runner.ts";
 import { LOCAL_CONF } from "../pve/corosync/files.ts";
@@ -12,7 +12,7 @@ import { LEAVE_STATE } from "../state/records/leave.ts";
 
 /** The package may also be installed on a standalone host, or only to run `doctor`. Nothing is set up there. */
 export async function followsSettings(here: Reader): Promise<boolean> {
-  return (await here.text(LOCAL_CONF)) !== undefined && hasProtection(here);
+  return (await here.text(LOCAL_CONF)) !== undefined && hasHoldService(here);
 }
 
 export async function whyNoQuorum(here: Reader, node: string): Promise<string | undefined> {

@@ -5,7 +5,7 @@ import { networkPart, networkServicePart, nodeLansPart } from "../guest-network/
 import { shapingPart } from "../links/index.ts";
 import { corosyncPart, renewalPart, webPart } from "../membership/index.ts";
 import { monitorFilesPart, monitorPart } from "../monitor/index.ts";
-import { protectionPart } from "../parts/holds.ts";
+import { holdServicePart } from "../parts/holds.ts";
 import { masksPart } from "../parts/masks.ts";
 import type { Part } from "../parts/part.ts";
 import { replicationPart } from "../replication/index.ts";
@@ -40,7 +40,7 @@ const pausesPart: Part = {
 /** The parts of the step that applies the settings, in the order in which they run. */
 export const PARTS: readonly Part[] = [
   // The files and services of the installed release come first, because they protect data.
-  protectionPart,
+  holdServicePart,
   thinPart,
   servicesPart,
   corosyncPart,

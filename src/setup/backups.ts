@@ -12,8 +12,8 @@ import { holdsBackups } from "../pve/guests/backups.ts";
 import type { GuestSetup } from "../pve/guests/guest.ts";
 import { isAvailableOn } from "../pve/guests/storage.ts";
 import type { ClusterConfig } from "../pve/nodes.ts";
-import { planProtection, stepOf } from "../replica-plan/plan.ts";
-import type { ProtectionPlan } from "../replica-plan/types.ts";
+import { planReplica, stepOf } from "../replica-plan/plan.ts";
+import type { ReplicaPlan } from "../replica-plan/types.ts";
 import { STOP_TAG } from "../state/records/backup-copies.ts";
 import { AUTO_REPLICATE, BACKUP_COPIES } from "../state/settings/keys.ts";
 import { offerCopies } from "./backup-copies.ts";
@@ -137,9 +137,9 @@ async function withoutReplica(facts: Facts, copied: readonly PlannedBackup[]): P
   );
 }
 
-function plansOf(config: ClusterConfig, guest: GuestSetup): ProtectionPlan[] {
+function plansOf(config: ClusterConfig, guest: GuestSetup): ReplicaPlan[] {
   return [...config.members.keys()].flatMap((node) =>
-    node === guest.home ? [] : planProtection(guest, config, node),
+    node === guest.home ? [] : planReplica(guest, config, node),
   );
 }
 

@@ -12,8 +12,8 @@ import { isConfiguredFor } from "../pve/guests/storage.ts";
 import { readNodeName } from "../pve/node.ts";
 import { type ClusterConfig, readClusterConfig } from "../pve/nodes.ts";
 import type { ClusterStatus } from "../pve/types.ts";
-import { blockingDisks, leftOutDisks, planProtection, stepOf } from "../replica-plan/plan.ts";
-import type { ProtectionPlan } from "../replica-plan/types.ts";
+import { blockingDisks, leftOutDisks, planReplica, stepOf } from "../replica-plan/plan.ts";
+import type { ReplicaPlan } from "../replica-plan/types.ts";
 import { describeObstacles, formatLeftOut, MAY_HANG } from "../replica-plan/wording.ts";
 import { thinObstacles } from "../storage-tools/lvm/support.ts";
 
@@ -76,11 +76,11 @@ function underName({ storages, guests }: Omit<Side, "nodes">, present: string, n
 function describe(from: Side, to: Side, whyNoThin: string | undefined): string[] {
   const facts = { ...from, targetStorages: to.storages };
   const plans = from.guests.flatMap((guest) => {
-    const all = to.nodes.map((target) => planProtection(guest, facts, target));
+    const all = to.nodes.map((target) => planReplica(guest, facts, target));
     const withStep = (step: ReturnType<typeof stepOf>) => all.find((plan) => stepOf(plan) === step);
     return withStep("replica") ?? withStep("partial-replica") ?? all[0] ?? [];
   });
-  const vmidOf = ({ guest: { id } }: ProtectionPlan) =>
+  const vmidOf = ({ guest: { id } }: ReplicaPlan) =>
     `${from.renumberings?.find((one) => `${one.from}` === id)?.to ?? id}`;
   return [...Map.groupBy(plans, (plan) => whyNoReplica(plan, whyNoThin))].flatMap(([why, own]) => {
     const node = from.nodes.join(", ");
@@ -101,14 +101,14 @@ function describe(from: Side, to: Side, whyNoThin: string | undefined): string[]
 
 const MAY_MOVE = " After the join, setup checks whether it can move the disk of its firmware.";
 
-function hasOffer(plan: ProtectionPlan): boolean {
+function hasOffer(plan: ReplicaPlan): boolean {
   return (
     moveOf(plan, "unmeasured") !== undefined ||
     blockingDisks(plan).some(({ remedy }) => remedy.code === "convert-to-zfs")
   );
 }
 
-function whyNoReplica(plan: ProtectionPlan, whyNoThin: string | undefined): string | undefined {
+function whyNoReplica(plan: ReplicaPlan, whyNoThin: string | undefined): string | undefined {
   if (stepOf(plan) === "none") return describeObstacles(plan)?.why ?? "there is no disk to replicate";
   return plan.mayHang ? MAY_HANG : plan.kind === "thin" ? whyNoThin : undefined;
 }

@@ -10,7 +10,7 @@ import { agreed } from "../host/ui.ts";
 import { convertStep } from "../placement/remedies/convert.ts";
 import { moveNotice, moveStep } from "../placement/remedies/move.ts";
 import { readSetups } from "../pve/guests/guest.ts";
-import { blockingDisks, planProtection } from "../replica-plan/plan.ts";
+import { blockingDisks, planReplica } from "../replica-plan/plan.ts";
 import { AUTO_REPLICATE } from "../state/settings/keys.ts";
 import type { Facts, Stage } from "./stage.ts";
 
@@ -93,7 +93,7 @@ async function readOffers(cluster: Cluster, { settings }: Facts): Promise<Offer[
   const wanted = guests.flatMap((guest) =>
     [...config.members.keys()]
       .filter((node) => node !== guest.home && isSameSite(settings, guest.home, node) !== true)
-      .flatMap((node) => blockingDisks(planProtection(guest, config, node)))
+      .flatMap((node) => blockingDisks(planReplica(guest, config, node)))
       .flatMap(({ use, remedy }) =>
         use === "system" && remedy.code === "convert-to-zfs" ? { guest, ...remedy } : [],
       ),

@@ -5,8 +5,8 @@ import { snapshotNames } from "../pve/guests/config.ts";
 import { type GuestSetup, readSetup } from "../pve/guests/guest.ts";
 import { type ClusterConfig, ownerOf } from "../pve/nodes.ts";
 import type { ReplicaId } from "../pve/replication/jobs.ts";
-import { blockingDisks, planProtection, replicatedDisks } from "../replica-plan/plan.ts";
-import type { PlanFacts, ProtectionPlan, UnreplicatedDisk } from "../replica-plan/types.ts";
+import { blockingDisks, planReplica, replicatedDisks } from "../replica-plan/plan.ts";
+import type { PlanFacts, ReplicaPlan, UnreplicatedDisk } from "../replica-plan/types.ts";
 import { fixOf, whyOf } from "../replica-plan/wording.ts";
 
 export interface ReplicatedGuest {
@@ -16,7 +16,7 @@ export interface ReplicatedGuest {
   readonly volumes: readonly ReplicatedVolume[];
   /** The names of the snapshots that Proxmox knows about. */
   readonly snapshots: readonly string[];
-  readonly plan: ProtectionPlan;
+  readonly plan: ReplicaPlan;
 }
 
 export interface ReplicatedVolume {
@@ -30,7 +30,7 @@ export interface ReplicatedVolume {
 /** Throws E_COPY_STORAGE for each disk that blocks the replica. */
 export function replicatedGuest(setup: GuestSetup, facts: PlanFacts, target: string): ReplicatedGuest {
   const { id, title } = setup;
-  const plan = planProtection(setup, facts, target);
+  const plan = planReplica(setup, facts, target);
   const volumes = replicatedDisks(plan).map(({ storage, targetStorage, dataset }) => ({
     storage,
     targetStorage,
@@ -52,7 +52,7 @@ export function replicatedGuest(setup: GuestSetup, facts: PlanFacts, target: str
 
 const NEEDS = "replication needs the same ZFS storage on both nodes, or LVM-thin on each of them";
 
-function refusalOf(plan: ProtectionPlan, disk: UnreplicatedDisk): UserError {
+function refusalOf(plan: ReplicaPlan, disk: UnreplicatedDisk): UserError {
   const isUnskippable = plan.kind === "zfs" && disk.use !== "system";
   return new UserError("E_COPY_STORAGE", `in ${plan.guest.title}, ${whyOf(plan, disk)}`, {
     likely: isUnskippable

@@ -6,7 +6,7 @@ import { withSettings } from "../pve/guests/edit-config.ts";
 import { type GuestSetup, setupOf } from "../pve/guests/guest.ts";
 import { datasetIn, isThinGuest } from "../pve/guests/storage.ts";
 import { jobsOf } from "../pve/replication/jobs.ts";
-import { leftOutDisks, planProtection } from "../replica-plan/plan.ts";
+import { leftOutDisks, planReplica } from "../replica-plan/plan.ts";
 import type { PlanFacts } from "../replica-plan/types.ts";
 import { isRecordOf, readAdjustments } from "../state/records/adjustments.ts";
 
@@ -19,7 +19,7 @@ export function outsidePoints({ id, tool, home }: Guest, settings: Settings, fac
   const targets = jobsOf(facts, id).map(({ target }) => target);
   // The guest keeps its points when its last job is removed.
   const [first = [], ...others] = (targets.length > 0 ? targets : [home]).map((target) =>
-    leftOutDisks(planProtection(guest, facts, target))
+    leftOutDisks(planReplica(guest, facts, target))
       .filter(({ use }) => use === "data" || use === "firmware")
       .map(({ volume }) => volume.volid),
   );

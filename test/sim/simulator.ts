@@ -16,7 +16,7 @@ import { blocksOfData } from "./guest-writes.ts";
 // `cluster.inspect` loads this on demand, and the virtual clock does not wait for a module to be read.
 import "../../src/cluster/inspection/inspect.ts";
 import { untilTestsGiveWay } from "../../src/activity/test-failovers.ts";
-import { protectionPart } from "../../src/parts/holds.ts";
+import { holdServicePart } from "../../src/parts/holds.ts";
 import { requestPart } from "../../src/parts/steps.ts";
 import { type GuestVolume, parseGuestConfig } from "../../src/pve/guests/config.ts";
 import { kindOfJob } from "../../src/pve/replication/jobs.ts";
@@ -127,7 +127,7 @@ export async function simulate<T>(layout: Layout, body: (sim: Simulator) => Prom
       Promise.all(
         sim.nodes
           .filter((node) => !node.isStandalone)
-          .map(({ name }) => sim.run(name, ({ here }) => requestPart(protectionPart, here))),
+          .map(({ name }) => sim.run(name, ({ here }) => requestPart(holdServicePart, here))),
       );
     const prepare = async () => {
       if (layout.isProtected !== false) await protect();

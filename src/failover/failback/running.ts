@@ -10,7 +10,7 @@ import { assertUnmasked } from "../../host/mask.ts";
 import { commandFailed, runOrThrow, waitFor } from "../../host/run.ts";
 import type { Step } from "../../host/step.ts";
 import { hasVolume } from "../../migrate/failback.ts";
-import { protectionPart } from "../../parts/holds.ts";
+import { holdServicePart } from "../../parts/holds.ts";
 import { partSteps } from "../../parts/steps.ts";
 import { readOwner } from "../../pve/files/pve-files.ts";
 import { type GuestSetup, readSetup, setupOf } from "../../pve/guests/guest.ts";
@@ -64,7 +64,7 @@ export async function planRunning(
       );
     }
   }
-  return { before: await partSteps(protectionPart, nodes, nodes), after: [], moves, staying, losses };
+  return { before: await partSteps(holdServicePart, nodes, nodes), after: [], moves, staying, losses };
 }
 
 function undecided({ id, home }: GuestSetup, { name }: PveNode): Staying {

@@ -2,15 +2,15 @@ import type { InspectedCluster } from "../../cluster/inspection/inspected.ts";
 import { isStarting } from "../../cluster/inspection/node-facts.ts";
 import { freeUpAdvice } from "../../cluster/storages/space.ts";
 import { formatGuests } from "../../format.ts";
-import { restartProtection } from "../../holds/install.ts";
-import { protectionPart } from "../../parts/holds.ts";
+import { restartHoldService } from "../../holds/install.ts";
+import { holdServicePart } from "../../parts/holds.ts";
 import { partTitle, requestPart } from "../../parts/steps.ts";
 import { AWAITS_OWNER } from "../../quorum/splits/set-aside.ts";
 import { COMPARE_UNIT, PROTECT_UNIT } from "../../state/records/hold-units.ts";
 import type { Check, Finding } from "../finding.ts";
 
 /** Checks that each node would keep its unreplicated data, and reports what its holds are waiting for. */
-export const protectionChecks: readonly Check[] = [
+export const holdChecks: readonly Check[] = [
   unprotected,
   stoppedGiveWay,
   failedHolds,
@@ -54,16 +54,16 @@ function stoppedGiveWay({ members }: InspectedCluster): Finding[] {
         usually: "usually 3 s",
         keepsHaArmed: true,
         do: (shellOf) =>
-          restartProtection(shellOf(name)).then(() => requestPart(protectionPart, shellOf(name))),
+          restartHoldService(shellOf(name)).then(() => requestPart(holdServicePart, shellOf(name))),
       },
     }));
 }
 
 function reinstall(name: string): NonNullable<Finding["repair"]> {
   return {
-    title: partTitle(protectionPart, name),
+    title: partTitle(holdServicePart, name),
     usually: "usually 3 s",
-    do: (shellOf) => requestPart(protectionPart, shellOf(name)),
+    do: (shellOf) => requestPart(holdServicePart, shellOf(name)),
   };
 }
 

@@ -12,7 +12,7 @@ import { concurrently, pollUntil } from "../../host/run.ts";
 import { ensureStep, type Step } from "../../host/step.ts";
 import { agreed, type Progress } from "../../host/ui.ts";
 import { inTailnetRange } from "../../ip.ts";
-import { protectionPart } from "../../parts/holds.ts";
+import { holdServicePart } from "../../parts/holds.ts";
 import { partSteps } from "../../parts/steps.ts";
 import { boundNetworks, DATACENTER_CFG } from "../../pve/datacenter.ts";
 import { publishAddress } from "../../pve/publish-address.ts";
@@ -91,7 +91,7 @@ export async function moveOntoTailnet(
     namesToTailnet(nodes),
     ...votes.steps,
     ...(await partSteps(
-      protectionPart,
+      holdServicePart,
       nodes.map(({ host }) => host),
     )),
     ...webOnAll(nodes, options, ui),

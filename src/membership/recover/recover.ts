@@ -22,7 +22,7 @@ import type { Plan } from "../../host/step.ts";
 import { applySteps } from "../../host/step.ts";
 import type { Consent } from "../../host/ui.ts";
 import { agreed, type Ui } from "../../host/ui.ts";
-import { protectionPart } from "../../parts/holds.ts";
+import { holdServicePart } from "../../parts/holds.ts";
 import { partSteps } from "../../parts/steps.ts";
 import { findNode, noCluster } from "../../pve/membership.ts";
 import { type Absence, awaitListing, formatAbsence, probeMissingNodes } from "../../quorum/splits/absence.ts";
@@ -119,7 +119,7 @@ async function restoreQuorum(
   const protection =
     missing.length > 0
       ? await partSteps(
-          protectionPart,
+          holdServicePart,
           own.members.map(({ shell }) => shell),
         )
       : [];

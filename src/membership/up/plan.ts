@@ -10,7 +10,7 @@ import { readHostsManager } from "../../host/cloud-init.ts";
 import type { Host } from "../../host/host.ts";
 import { ownProgram } from "../../host/run.ts";
 import type { Plan, Step } from "../../host/step.ts";
-import { protectionPart } from "../../parts/holds.ts";
+import { holdServicePart } from "../../parts/holds.ts";
 import { partSteps } from "../../parts/steps.ts";
 import { publishAddress } from "../../pve/publish-address.ts";
 import { type ClusterNode, type ClusterStatus, sameName } from "../../pve/types.ts";
@@ -113,7 +113,7 @@ export async function planAll(
     ...web.steps,
     web.service && offerService(web.service),
     decision.kind === "create" ? undefined : await planSiteFallback(context, decision.cluster, known),
-    ...(await partSteps(protectionPart, [host])),
+    ...(await partSteps(holdServicePart, [host])),
     join?.mesh && member && (await ui.fitTimers?.(member, join.mesh)),
   ]);
   return {

@@ -19,7 +19,7 @@ import { readMembership } from "../../cluster/membership.ts";
 import { hasSnippetTimer, removeSnippetTimer } from "../../cluster/replicas/snippets.ts";
 import { throwAll, UserError } from "../../errors.ts";
 import { counted } from "../../format.ts";
-import { hasProtection, removeProtection } from "../../holds/install.ts";
+import { hasHoldService, removeHoldService } from "../../holds/install.ts";
 import type { Host } from "../../host/host.ts";
 import { uninstallCommand } from "../../host/program.ts";
 import { applySteps, type Step } from "../../host/step.ts";
@@ -140,7 +140,7 @@ async function planUndo(
     // The timer would install things again after an interrupted undo.
     ...((await hasTimer(host)) ? [TIMER] : []),
     // This comes next, because it refuses while a ZFS hold is still needed.
-    ...((await hasProtection(host)) ? [PROTECTION] : []),
+    ...((await hasHoldService(host)) ? [PROTECTION] : []),
     ...((await monitor.check?.(host)) ? [] : [monitor]),
     ...(await planStartUnitRemoval(host)),
     ...((await hasSnippetTimer(host)) ? [SNIPPET_TIMER] : []),
@@ -209,7 +209,7 @@ function removing(path: string) {
 /** A protection that has to stay keeps the timer that maintains it. */
 async function removeProtectionOrKeepTimer(host: Host): Promise<void> {
   try {
-    await removeProtection(host);
+    await removeHoldService(host);
   } catch (error) {
     await installTimer(host);
     throw error;

@@ -3,8 +3,8 @@ import type { CardReach } from "../../cluster/guests/reach.ts";
 import { quote } from "../../host/ssh.ts";
 import { nextSettings, type Settings } from "../../pve/guests/config.ts";
 import type { GuestSetup } from "../../pve/guests/guest.ts";
-import { planProtection } from "../../replica-plan/plan.ts";
-import type { ProtectionPlan } from "../../replica-plan/types.ts";
+import { planReplica } from "../../replica-plan/plan.ts";
+import type { ReplicaPlan } from "../../replica-plan/types.ts";
 import { roomOf } from "../../storage/probed-space.ts";
 import type { Adjustment, AssessOptions, Obstacle, VolumeCode } from "../assessment.ts";
 import type { Hardware, NodeFacts } from "../node-facts.ts";
@@ -41,13 +41,13 @@ export class Context {
     this.origin = options.origin ?? guest.home;
   }
 
-  private knownPlan: ProtectionPlan | undefined;
+  private knownPlan: ReplicaPlan | undefined;
 
   /** What a replica on the node has, or would have. */
-  get plan(): ProtectionPlan {
+  get plan(): ReplicaPlan {
     const { cluster, guest, node, options } = this;
     const room = roomOf(cluster.storages, options.home ? [options.home, node] : [node]);
-    this.knownPlan ??= planProtection(guest, { ...cluster, room }, node.name);
+    this.knownPlan ??= planReplica(guest, { ...cluster, room }, node.name);
     return this.knownPlan;
   }
 

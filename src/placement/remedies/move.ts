@@ -12,13 +12,13 @@ import { type GuestSetup, readSetup, readSetups } from "../../pve/guests/guest.t
 import { moveVolume } from "../../pve/guests/guests.ts";
 import { snapshotsOf } from "../../pve/guests/storage-on-node.ts";
 import { movesOnlyWhileOff } from "../../replica-plan/move-advice.ts";
-import { blockingDisks, leftOutDisks, planProtection } from "../../replica-plan/plan.ts";
-import type { ProtectionPlan, UnreplicatedDisk } from "../../replica-plan/types.ts";
+import { blockingDisks, leftOutDisks, planReplica } from "../../replica-plan/plan.ts";
+import type { ReplicaPlan, UnreplicatedDisk } from "../../replica-plan/types.ts";
 import { roomOf } from "../../storage/probed-space.ts";
 import { ROOM_PROBES, readNodeFacts } from "../node-facts.ts";
 
 export interface Move {
-  readonly plan: ProtectionPlan;
+  readonly plan: ReplicaPlan;
   readonly disks: readonly (UnreplicatedDisk & { readonly to: Section })[];
   /** It moves only an EFI disk, and interrupts nothing, so it is selected by default. */
   readonly isMinor: boolean;
@@ -28,7 +28,7 @@ export interface Move {
  * Returns the move that the plan allows, if it loses nothing. A data disk is never offered, because the owner has chosen
  * its place. With `unmeasured`, it also returns one that may turn out not to fit.
  */
-export function moveOf(plan: ProtectionPlan, unmeasured?: "unmeasured"): Move | undefined {
+export function moveOf(plan: ReplicaPlan, unmeasured?: "unmeasured"): Move | undefined {
   const { guest } = plan;
   const movable = (disk: UnreplicatedDisk) => {
     const { volume, use, remedy } = disk;
@@ -112,7 +112,7 @@ async function checkAgain(cluster: Cluster, agreed: Move): Promise<Move> {
   const nodes = await Promise.all(
     [guest.home, target].map(async (name) => readNodeFacts(await cluster.node(name), [], ROOM_PROBES)),
   );
-  const move = moveOf(planProtection(guest, { ...config, room: roomOf(config.storages, nodes) }, target));
+  const move = moveOf(planReplica(guest, { ...config, room: roomOf(config.storages, nodes) }, target));
   if (!move || moveTitle(move) !== moveTitle(agreed)) {
     throw new UserError("E_COPY_STORAGE", what, {
       likely: "there is no longer room for it, or the guest has changed since the plan",

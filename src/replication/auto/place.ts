@@ -20,7 +20,7 @@ import { byBootOrder } from "../../pve/guests/guest.ts";
 import { datasetsIn } from "../../pve/guests/storage.ts";
 import type { PveNode } from "../../pve/nodes.ts";
 import { findJob, isSameReplica, kindOfJob } from "../../pve/replication/jobs.ts";
-import { leftOutDisks, planProtection } from "../../replica-plan/plan.ts";
+import { leftOutDisks, planReplica } from "../../replica-plan/plan.ts";
 import { describeObstacles, MAY_HANG } from "../../replica-plan/wording.ts";
 import { PLANNED_ABSENCE_FILE, parsePlannedAbsence } from "../../state/records/planned-absence.ts";
 import type { ReplicaRecord } from "../../state/records/replicas.ts";
@@ -205,7 +205,7 @@ class Placer implements Placement {
     const { source } = this.survey;
     // The job that a replacement continues may have been created without the system disk.
     const obstacles =
-      !one.replacements.includes(name) && describeObstacles(planProtection(one.guest, config, name));
+      !one.replacements.includes(name) && describeObstacles(planReplica(one.guest, config, name));
     if (obstacles)
       throw new UserError("E_COPY_STORAGE", obstacles.why, {
         likely: "that disk has to be in the replica",

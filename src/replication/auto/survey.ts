@@ -22,8 +22,8 @@ import { isAvailableOn } from "../../pve/guests/storage.ts";
 import { HA_RESOURCES, requestedState } from "../../pve/ha/resources.ts";
 import type { ClusterConfig, PveNode } from "../../pve/nodes.ts";
 import { jobsOf, type ReplicationJob } from "../../pve/replication/jobs.ts";
-import { planProtection, stepOf } from "../../replica-plan/plan.ts";
-import type { ProtectionPlan } from "../../replica-plan/types.ts";
+import { planReplica, stepOf } from "../../replica-plan/plan.ts";
+import type { ReplicaPlan } from "../../replica-plan/types.ts";
 import { readAdjustments } from "../../state/records/adjustments.ts";
 import type { InitialSync } from "../../state/records/initial-syncs.ts";
 import type { LostJob, ReplicaRecord } from "../../state/records/replicas.ts";
@@ -64,7 +64,7 @@ export interface Surveyed {
   readonly leftLock: LeftLock | undefined;
   readonly isQueued: boolean;
   /** One for each of its jobs and initial syncs, unless that is for another kind of storage than its disks. */
-  readonly plans: readonly ProtectionPlan[];
+  readonly plans: readonly ReplicaPlan[];
 }
 
 /** Throws if one of the state files cannot be used. */
@@ -123,7 +123,7 @@ function plansOf(
   guest: GuestSetup,
   jobs: readonly ReplicationJob[],
   queue: readonly InitialSync[],
-): ProtectionPlan[] {
+): ReplicaPlan[] {
   const kinds = new Map([
     ...queue
       .filter((sync) => sync.guest === guest.id && !sync.cancelled)
@@ -135,7 +135,7 @@ function plansOf(
   return [...kinds]
     .filter(([target]) => config.members.has(target))
     .flatMap(([target, kind]) => {
-      const plan = planProtection(guest, config, target);
+      const plan = planReplica(guest, config, target);
       return plan.kind === kind && stepOf(plan) !== "none" ? plan : [];
     });
 }

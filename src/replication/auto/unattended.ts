@@ -12,7 +12,7 @@ import { isSet } from "../../pve/guests/config.ts";
 import { readSetup } from "../../pve/guests/guest.ts";
 import type { ClusterConfig } from "../../pve/nodes.ts";
 import { findJob, jobsOf } from "../../pve/replication/jobs.ts";
-import { planProtection } from "../../replica-plan/plan.ts";
+import { planReplica } from "../../replica-plan/plan.ts";
 import type { InitialSync } from "../../state/records/initial-syncs.ts";
 import { AUTO_REPLICATE, REPLICATE_THIN } from "../../state/settings/keys.ts";
 import { readSettings } from "../../state/settings/settings.ts";
@@ -31,7 +31,7 @@ export async function whyCancelled(config: ClusterConfig, sync: InitialSync): Pr
   if (sync.datasets.length === 0) return "the guest has other disks, and has to be checked again";
   const guest = await readSetup(config, sync.guest);
   if (hasNoReplicaTag(guest)) return "its tag excludes the guest";
-  const { mayHang } = planProtection(guest, config, sync.target);
+  const { mayHang } = planReplica(guest, config, sync.target);
   if (hasBegun && !mayHang) return undefined;
   const [settings, records] = await Promise.all([readSettings(here), readRecords(here)]);
   const { claim, lost } = recordOf(records.get(guest.id), guest);

@@ -1,7 +1,7 @@
 import { expect, test } from "bun:test";
 import { parseSections, withSetting } from "../../../src/pve/files/section-file.ts";
 import { setupOf } from "../../../src/pve/guests/guest.ts";
-import { planProtection, stepOf } from "../../../src/replica-plan/plan.ts";
+import { planReplica, stepOf } from "../../../src/replica-plan/plan.ts";
 import type { PlanFacts, Room } from "../../../src/replica-plan/types.ts";
 import { describeObstacles, formatLeftOut } from "../../../src/replica-plan/wording.ts";
 import { replicatedGuest } from "../../../src/storage/replicated-guest.ts";
@@ -19,7 +19,7 @@ function setup(config: string, storages = STORAGES) {
 }
 
 const planOf = (config: string, facts: Partial<PlanFacts> = {}) =>
-  planProtection(setup(config, [...(facts.storages ?? STORAGES)]), { ...FACTS, ...facts }, "pve2");
+  planReplica(setup(config, [...(facts.storages ?? STORAGES)]), { ...FACTS, ...facts }, "pve2");
 
 /** Each disk that is not replicated, such as "scsi1 left-out unsupported-storage move skip". */
 function fatesOf(config: string, facts?: Partial<PlanFacts>): string[] {

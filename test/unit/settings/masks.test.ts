@@ -3,7 +3,7 @@ import { disableNetwork } from "../../../src/guest-network/disable.ts";
 import { diagnose } from "../../../src/health/diagnose.ts";
 import { startService } from "../../../src/host/service.ts";
 import { unitPath } from "../../../src/host/unit.ts";
-import { protectionPart } from "../../../src/parts/holds.ts";
+import { holdServicePart } from "../../../src/parts/holds.ts";
 import { maskProblem } from "../../../src/parts/masks.ts";
 import { partSteps } from "../../../src/parts/steps.ts";
 import { startAfterUpdate } from "../../../src/parts/timer.ts";
@@ -64,7 +64,7 @@ test.each([
     await sim.wait(10_000);
 
     expect([isMasked(node, unit), isActive(node, unit)]).toEqual([true, false]);
-    expect(await sim.run("pve1", ({ here }) => partSteps(protectionPart, [here]))).toEqual([]);
+    expect(await sim.run("pve1", ({ here }) => partSteps(holdServicePart, [here]))).toEqual([]);
     const found = (await findings(sim)).filter(({ id }) => /^(?:unit|settings|unprotected)/.test(id));
     expect(found.map(({ what }) => what)).toEqual([`pve1 has masked ${unit}`]);
     expect(found[0]?.fix).toContain(directory === EARLY_UNITS ? "boot without" : "systemctl unmask");

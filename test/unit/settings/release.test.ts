@@ -4,7 +4,7 @@ import { editHosts } from "../../../src/cluster/hosts-file.ts";
 import { LAN_FALLBACK_FILE } from "../../../src/host/lan-fallback-file.ts";
 import { applySteps } from "../../../src/host/step.ts";
 import { unitPath } from "../../../src/host/unit.ts";
-import { protectionPart } from "../../../src/parts/holds.ts";
+import { holdServicePart } from "../../../src/parts/holds.ts";
 import { DROP_IN_PATH } from "../../../src/parts/managed.ts";
 import { partSteps } from "../../../src/parts/steps.ts";
 import { startAfterUpdate } from "../../../src/parts/timer.ts";
@@ -183,7 +183,7 @@ describe("a service with a replaced executable", () => {
 
 describe("a command that needs the protection", () => {
   const request: Work<unknown> = async ({ here }, { progress }) =>
-    applySteps(here, await partSteps(protectionPart, [here], [here]), progress);
+    applySteps(here, await partSteps(holdServicePart, [here], [here]), progress);
 
   test("leaves it to a node with a newer release, whose scripts fit its executable", () =>
     simulate({ isProtected: false }, async (sim) => {

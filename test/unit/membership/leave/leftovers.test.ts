@@ -5,7 +5,7 @@ import { makeScreen, NOWHERE } from "../../../../src/cli/screen.ts";
 import { leaveCommand } from "../../../../src/commands/leave.ts";
 import { UserError } from "../../../../src/errors.ts";
 import { deleteSavedData } from "../../../../src/failover/unreplicated/saved-data.ts";
-import { removeProtection } from "../../../../src/holds/install.ts";
+import { removeHoldService } from "../../../../src/holds/install.ts";
 import * as local from "../../../../src/host/local.ts";
 import type { LeaveResult } from "../../../../src/membership/leave/leave.ts";
 import { RESTORE_POINTS } from "../../../../src/state/settings/keys.ts";
@@ -70,7 +70,7 @@ function volumesOn(sim: Simulator, name: string): string[] {
 
 /** Both `undo` and the package's prerm remove the protection first. */
 async function purge(sim: Simulator, name: string): Promise<void> {
-  await sim.run(name, ({ here }) => removeProtection(here));
+  await sim.run(name, ({ here }) => removeHoldService(here));
   for (const line of adviceOfPurge(sim.node(name))) await paste(sim.node(name), line);
 }
 
