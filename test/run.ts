@@ -30,7 +30,7 @@ import {
 import { SHORT_VARIABLE, SLICE_VARIABLE, STEPS_VARIABLE } from "./slice.ts";
 
 /**
- * Sets up what the tests need, runs them, and ends with a line that counts them. docs/dev/contributing.md lists the options.
+ * Sets up what the tests need, runs them, and ends with a line that counts them. docs/dev/testing.md lists the options.
  *
  * `npm test` is a quick check with one cluster in the lab. With `--ci`, it runs every test that needs no lab, and a
  * fixed set of the others.

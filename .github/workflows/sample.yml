@@ -1,4 +1,4 @@
-# Runs another sample of the lab tests each night. They gate no change (docs/dev/contributing.md#which-lab-tests-run).
+# Runs another sample of the lab tests each night. They gate no change (docs/dev/testing.md#which-lab-tests-run).
 name: Sample
 
 on:

@@ -1,6 +1,8 @@
 /**
  * What is happening to a guest. read.ts collects the facts, rules.ts says what may begin meanwhile, and pauses.ts gives back
  * what an activity has paused. An activity lasts for as long as its record or lock, so it may well have been interrupted.
+ *
+ * Work on a guest first asks `findHindrance` or `refuseFor`, and a new kind of work needs a column in rules.ts.
  */
 
 import { messageOf } from "../errors.ts";

@@ -1,4 +1,9 @@
-/* This feature backs up guests without a replica, and copies the archives to another site. Unrelated features may use only what is listed here. */
+/**
+ * This feature backs up guests without a replica, and copies the archives to another site. part.ts gives the order of
+ * that work, and src/storage-tools/rsync/ carries the archives.
+ *
+ * Unrelated features may use only what is listed here.
+ */
 
 export { backupCopiesPart } from "./part.ts";
 export { previewCopies } from "./preview.ts";

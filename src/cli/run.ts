@@ -1,3 +1,8 @@
+/**
+ * Runs a command. It sets up the output, the lock, the log, the handling of Ctrl-C, and the gate through which every
+ * change to a host passes. With --dry-run the gate is closed, and only the commands of src/host/read-only.ts may run.
+ */
+
 import { untilTestsGiveWay } from "../activity/test-failovers.ts";
 import { type Cluster, openCluster } from "../cluster/cluster.ts";
 import { UserError } from "../errors.ts";

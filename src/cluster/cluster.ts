@@ -1,3 +1,13 @@
+/**
+ * The `Cluster` is the only way to reach a node, and to read or change what the nodes share.
+ *
+ * - names.ts resolves the nodes and guests that the user has named.
+ * - sites/ says which nodes fail together. Being on the same LAN is another question (src/host/same-lan.ts).
+ * - inspection/ asks every node about itself, in one round trip each.
+ * - storages/ locates each storage (`backingOf`), from which src/placement/ judges whether it survives an outage.
+ * - A change of the node list or of corosync needs `withLock`, and `ha.withDisarmed` keeps HA from fencing meanwhile.
+ */
+
 import type { Host } from "../host/host.ts";
 import type { StateFile } from "../host/state-file.ts";
 import { type CorosyncConfig, openCorosyncConfig } from "../pve/corosync/publish.ts";

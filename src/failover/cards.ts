@@ -1,4 +1,4 @@
-/** What a failover does about the guests' network cards (../network/rewire.ts). None of it may keep a guest from starting. */
+/** What a failover does about the guests' network cards (src/guest-network/rewire.ts). None of it may keep a guest from starting. */
 
 import type { Cluster } from "../cluster/cluster.ts";
 import { readClusterFacts } from "../cluster/guests/cluster-facts.ts";

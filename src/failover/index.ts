@@ -1,4 +1,19 @@
-/* This feature fails guests over and back, and tests that. Unrelated features may use only what is listed here. */
+/**
+ * This feature fails guests over and back, and tests that. The comment in failover.ts describes a failover's stages.
+ *
+ * - plan/ selects the guests and their versions, and asks src/placement/ where each can start. from-backup/ restores a
+ *   guest that has no replica.
+ * - unreplicated/ saves what the failed node had not replicated when that node returns, and turns its volumes into
+ *   replicas. unreplicated/holds.ts follows a hold from the node's boot. unreplicated/deleted/ sets a replica aside
+ *   after Proxmox has deleted its guest or restored a backup over it.
+ * - instances.ts decides whether a second instance of a guest may be stopped.
+ * - after-split/ puts back the changes to /etc/pve that were discarded when two sides met, as src/config-merge/ plans
+ *   it. A service must pass `hasCurrentFiles` before it acts on /etc/pve.
+ * - make-live.ts makes an older version a guest's current one, also for `restore` and `failback --undo`.
+ * - failback/ returns the guests, and test-failover/ and scheduled-tests/ boot clones of their replicas.
+ *
+ * Unrelated features may use only what is listed here.
+ */
 
 export { MISSING_DATA } from "./plan/place.ts";
 export { requestFirstTest } from "./scheduled-tests/first-test.ts";

@@ -1,4 +1,13 @@
-/* This feature diagnoses a cluster. Unrelated features may use only what is listed here. */
+/**
+ * This feature diagnoses a cluster, for `status`, `doctor` and the monitor.
+ *
+ * - checks/ turns facts into findings. A new finding is a `Problem` (src/state/problem.ts) with its guests and subjects
+ *   as fields, and has its traits in kinds.ts.
+ * - figures/ decides what is said about each guest and pool. Only `figuresOf` says whether a guest is protected.
+ * - situation/ decides what is said in an outage, and site-loss.ts what the loss of a site would mean.
+ *
+ * Unrelated features may use only what is listed here.
+ */
 
 export { needsTailnetForQuorum } from "./checks/reboot.ts";
 export { diagnose } from "./diagnose.ts";

@@ -1,3 +1,11 @@
+/**
+ * Installs the protection of unreplicated data on a node. It has two halves. protect.sh always runs and only ever adds
+ * holds and copies of /etc/pve; it is a shell script so that it can run early in the boot and costs little memory.
+ * tailmox itself runs only while there are holds, and decides what becomes of them (src/failover/unreplicated/holds.ts).
+ * With ZFS, give-way.pl runs beside protect.sh, and keeps the holds from making a restore, a deletion or a rollback in Proxmox fail.
+ * protect.sh sleeps until a file changes, so each new input of its loops must be among the paths of its `pause`.
+ */
+
 import { UserError } from "../errors.ts";
 import { lastLines } from "../format.ts";
 import type { Host, Reader } from "../host/host.ts";
@@ -12,13 +20,6 @@ import { COMPARE_UNIT, GIVE_WAY_SCRIPT, PROTECT_UNIT, SCRIPT_PATH } from "../sta
 import AWAIT_CHANGE_TEXT from "./await-change.pl" with { type: "text" };
 import GIVE_WAY_TEXT from "./give-way.pl" with { type: "text" };
 import SCRIPT from "./protect.sh" with { type: "text" };
-
-/*
- * Installs the protection of unreplicated data on a node. It has two halves. protect.sh always runs and only ever adds
- * holds and copies of /etc/pve; it is a shell script so that it can run early in the boot and costs little memory.
- * tailmox itself runs only while there are holds, and decides what becomes of them (src/failover/unreplicated/holds.ts).
- * With ZFS, give-way.pl runs beside protect.sh, and keeps the holds from making a restore, a deletion or a rollback in Proxmox fail.
- */
 
 /** sshd waits for the holds, but for a minute at most and also if they fail, so that nobody is locked out. */
 const PROTECT = `# Written by tailmox. See: tailmox help takeover

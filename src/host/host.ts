@@ -1,3 +1,18 @@
+/**
+ * A `Host` is a machine that tailmox reads and changes, whether it is this one, one behind SSH or a simulated one.
+ * Every change passes the gate (gate.ts), and step.ts applies a plan. This folder also has the one way to do each of
+ * these:
+ *
+ * - Read a local file that may be in /etc/pve, or link there: `host.text` or `readLocalFile`, and never node:fs. A
+ *   process that waits for a hanging /etc/pve cannot exit (docs/dev/facts/proxmox.md#a-hanging-etcpve).
+ * - Run a command that must succeed: `runOrThrow`. A shell or Perl program is a file that is imported as text.
+ * - Read the time, or wait: `clock` and `poll`. A service waits for files to change with `host.watch`.
+ * - Install a unit, run a transient unit, or install Debian packages: unit.ts, transient.ts and packages.ts.
+ * - Work on many guests: `mapPerNode`. The work for each guest should read only that guest's data.
+ * - Match or trim another program's text: `unix` and `trim` in unix-text.ts.
+ * - Say why a service changes something: `because` or `routinely` in unattended.ts.
+ */
+
 import { internalError, UserError } from "../errors.ts";
 import { isoNow } from "./clock.ts";
 import type { Change, Gate } from "./gate.ts";

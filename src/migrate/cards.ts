@@ -1,5 +1,5 @@
 /**
- * What a migration does about the guest's network cards (../network/rewire.ts). A live migration needs the target's
+ * What a migration does about the guest's network cards (src/guest-network/rewire.ts). A live migration needs the target's
  * bridges in the configuration beforehand. Otherwise a card is isolated before the guest leaves, but gets a LAN's bridge
  * only when it has arrived, so that no start after an interruption can plug it into the LAN of the wrong site.
  */

@@ -1,4 +1,4 @@
-/** Puts the owner's figures (../figures/) into the words of the weekly report, and of an outage's alert. */
+/** Puts the owner's figures (src/health/figures/) into the words of the weekly report, and of an outage's alert. */
 
 import { formatAgo, formatOld } from "../ages.ts";
 import { counted, formatGuests, listed } from "../format.ts";

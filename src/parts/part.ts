@@ -2,6 +2,8 @@
  * Each node makes itself match the cluster's settings and its own release of tailmox (src/settings/apply.ts). That step
  * consists of parts, which the features provide. A part touches only what tailmox owns: it never edits corosync.conf,
  * changes votes, stops a guest or deletes data.
+ *
+ * Scheduled work is run and retried by runner.ts.
  */
 
 import type { Cluster } from "../cluster/cluster.ts";

@@ -1,6 +1,10 @@
 /**
  * Decides whether a guest can start on another node, from which data, and without what. Every command that starts, moves
- * or vouches for a guest asks here. It is pure: the facts come from ../guests/cluster-facts.ts and node-facts.ts.
+ * or vouches for a guest asks here. It is pure: the facts come from src/cluster/guests/cluster-facts.ts and node-facts.ts.
+ *
+ * checks/ has the single checks, and remedies/ the changes to disks and pools that improve the result. selection.ts
+ * says whether a failover starts a guest that nobody has named, and `needsConsent` in assessment.ts whether what a
+ * guest lacks counts against it.
  */
 
 import type { ClusterFacts } from "../cluster/guests/cluster-facts.ts";

@@ -1,3 +1,14 @@
+/**
+ * Reaches the nodes of a cluster, and reads its configuration. The rest of this folder describes Proxmox's programs and
+ * formats (docs/dev/facts/proxmox.md):
+ *
+ * - Only files/ changes /etc/pve, usually through `updatePveFile` in files/write.ts.
+ * - guests/config.ts parses a guest's configuration, and guests/edit-config.ts edits it.
+ * - traits/ says what a storage type, a content type, a configuration key or a lock means. A new key also needs its
+ *   check in src/placement/checks/keys.ts.
+ * - corosync/, ha/ and replication/ are what `cluster.corosync`, `cluster.ha` and `cluster.replication` are made of.
+ */
+
 import { UserError } from "../errors.ts";
 import type { Host, Reader, SshLogin } from "../host/host.ts";
 import { rememberLast } from "../host/remember-last.ts";

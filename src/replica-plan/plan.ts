@@ -5,6 +5,9 @@
  *
  * The system disk decides the kind of job. Any other disk that cannot come along is left out, unless Proxmox's own job
  * would fail on it (docs/dev/facts/proxmox.md#migration-and-replication).
+ *
+ * Compare the plan's codes, and never its sentences. backup.ts decides whether a guest needs a backup at another site
+ * instead, and backup-age.ts whether a backup is recent enough.
  */
 
 import { isSplitByRename } from "../cluster/storages/renamed-storage.ts";

@@ -1,5 +1,5 @@
 /**
- * Brings a deleted guest back on the node that has its disks (../unreplicated/deleted/). They only get their names back, so nothing is
+ * Brings a deleted guest back on the node that has its disks (src/failover/unreplicated/deleted/). They only get their names back, so nothing is
  * copied. Its record is a `DataSwitch` whose guest has the lock "create" until the disks are complete.
  */
 

@@ -1,6 +1,6 @@
 /**
  * Turns a backup into saved data, which `tailmox restore` then uses like any other point. Proxmox restores it under a
- * spare VMID (../from-backup/restore.ts), and its disks get the names of saved data.
+ * spare VMID (src/failover/from-backup/restore.ts), and its disks get the names of saved data.
  */
 
 import type { Cluster } from "../cluster/cluster.ts";

@@ -1,3 +1,8 @@
+/**
+ * Runs a command that changes a storage, and explains its failure. This folder has only the commands of LVM (lvm/), ZFS
+ * (zfs/) and rsync (rsync/), and the names of volumes. What to keep, send or delete is decided in src/storage/.
+ */
+
 import { UserError } from "../errors.ts";
 import { lastLines } from "../format.ts";
 import { actionOf } from "../host/actions.ts";

@@ -2,6 +2,9 @@
  * How the features reach the versions on a node's own storage. A volume is named "POOL/NAME" on every node, and has
  * snapshots. How a driver keeps those is its own business. Each change can be repeated after an interruption.
  * properties.ts says what each can do, and test/unit/storage/contract.ts checks a driver.
+ *
+ * Features use `driver` of disks.ts, which chooses thin/ for a volume that is named "lvmthin:STORAGE/LV", and zfs/ for
+ * the others. A guest's data goes to another node only through `withAdmission` (admission/).
  */
 
 import type { Cluster } from "../cluster/cluster.ts";

@@ -132,7 +132,7 @@ export async function syncSoon(
   await replication.scheduleNow(source, job.id);
 }
 
-/** Runs a job to its end. Proxmox's runs pass no admission, so this throws E_NODE_MOVED for them (../sites/moved.ts). */
+/** Runs a job to its end. Proxmox's runs pass no admission, so this throws E_NODE_MOVED for them (src/cluster/sites/moved.ts). */
 export async function runJob(cluster: Cluster, source: Host, id: string, why?: "for a move"): Promise<void> {
   const { replication } = cluster;
   const isWatched = (await readEntries(source)).length > 0;

@@ -1,3 +1,9 @@
+/**
+ * Creates the VMs of `tailmox testbed`, in which an owner can try tailmox on a single Proxmox host. The other files of
+ * this folder control and destroy them, and must never take another VM for one of these
+ * (docs/dev/decisions.md#test-vms).
+ */
+
 import { readMembership } from "../cluster/membership.ts";
 import { UserError } from "../errors.ts";
 import { counted } from "../format.ts";

@@ -1,4 +1,9 @@
-/** Finds the versions of guests, and changes nothing. */
+/**
+ * Finds the versions of guests, and changes nothing.
+ *
+ * A version is a replica, a snapshot, saved data or a backup. A report that must not list storages uses
+ * known-backups.ts instead.
+ */
 
 import type { Cluster } from "../cluster/cluster.ts";
 import { readPveFile } from "../pve/files/pve-files.ts";

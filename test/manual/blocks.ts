@@ -1,4 +1,4 @@
-/** Reads the console blocks of a page of the manual, and writes output into them (docs/dev/contributing.md#output-in-the-manual). */
+/** Reads the console blocks of a page of the manual, and writes output into them (docs/dev/testing.md#output-in-the-manual). */
 import { join } from "node:path";
 import { Glob } from "bun";
 import { projectDir } from "../../lab/paths.ts";

@@ -1,4 +1,4 @@
-/** Follows the pages of the manual in a lab (docs/dev/contributing.md#output-in-the-manual). */
+/** Follows the pages of the manual in a lab (docs/dev/testing.md#output-in-the-manual). */
 import { readFile } from "node:fs/promises";
 import { join } from "node:path";
 import { entering } from "../../lab/machines/exec.ts";

@@ -1,4 +1,4 @@
-/** A story is a list of steps in one lab. docs/dev/contributing.md#the-acceptance-run says how to run and to write one. */
+/** A story is a list of steps in one lab. docs/dev/testing.md#the-acceptance-run says how to run and to write one. */
 
 import { afterAll, beforeAll, test } from "bun:test";
 import { readFile, writeFile } from "node:fs/promises";

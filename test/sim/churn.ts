@@ -14,7 +14,7 @@ import { type Simulator, simulate } from "./simulator.ts";
 import { DEFAULT_POOL, thinPoolOn, usageOf } from "./thin-pools.ts";
 import type { SimNode } from "./world.ts";
 
-/* Two hosts whose pools are well filled, and whose guests overwrite their data. See docs/dev/contributing.md#space-and-time. */
+/* Two hosts whose pools are well filled, and whose guests overwrite their data. See docs/dev/testing.md#space-and-time. */
 
 export { discard, grow, overwrite } from "./guest-writes.ts";
 

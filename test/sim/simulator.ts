@@ -48,7 +48,7 @@ import { type Module, type SimNode, siteOf, World } from "./world.ts";
 /*
  * A Proxmox VE cluster in memory. It plays the programs and files of each node, so tailmox's real `Cluster`, features and
  * services run on it unchanged, under a virtual clock. It does not decide how Proxmox behaves: contract.ts runs both here
- * and on real nodes. See docs/dev/contributing.md#the-simulated-cluster.
+ * and on real nodes. See docs/dev/testing.md#the-simulated-cluster.
  */
 
 const PROGRAMS = join(import.meta.dir, "programs");

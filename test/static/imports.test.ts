@@ -29,7 +29,7 @@ const BASICS = [
   "ip.ts",
   "version.ts",
 ];
-/** A part of src/ imports only itself and the parts after it (docs/dev/contributing.md#architecture). */
+/** A part of src/ imports only itself and the parts after it (docs/dev/architecture.md#the-folders). */
 const ORDER = [...ENTRIES, ...FEATURES.flat(), ...DATA, ...CLUSTER, ...OTHER_PROGRAMS, ...BASICS].map(
   (part) => `src/${part}`,
 );
@@ -74,22 +74,29 @@ test("a cycle of subfolders is found although no files form one, and also throug
   ]);
 });
 
-test("the walk through up in the contributing guide has all its phases, in order", async () => {
-  const read = (path: string) => readFile(join(projectDir, path), "utf8");
-  const way = [...(await read("docs/dev/contributing.md")).matchAll(/^\d+\. `(src\/\S+)`/gm)].map(
-    ([, file]) => file,
-  );
-  const list = await read("src/membership/up/up.ts");
+test("the page on the architecture lists all folders in this order, with entry files that explain them", async () => {
+  const page = await readFile(join(projectDir, "docs/dev/architecture.md"), "utf8");
+  const rows = [...page.matchAll(/^\|[^|]*\| `([\w-]+\/)` \|(.*)/gm)];
+  expect(rows.map(([, folder]) => `src/${folder}`)).toEqual(ORDER.filter((part) => part.endsWith("/")));
+  const entries = rows.flatMap(([, folder, text = ""]) => {
+    const named = [...text.matchAll(/\(`(\S+\.ts)`\)/g)].map(([, file]) => file);
+    // A command is explained by its help.
+    const files = named.length > 0 || folder === "commands/" ? named : ["index.ts"];
+    return files.map((file) => `src/${folder}${file}`);
+  });
+  for (const file of entries) expect(await readFile(join(projectDir, file), "utf8"), file).toStartWith("/*");
+});
+
+test("the comment at the top of up.ts has all its phases, in order", async () => {
+  const list = await readFile(join(projectDir, "src/membership/up/up.ts"), "utf8");
+  const way = [...list.matchAll(/^ \* \d+\. (\S+\.ts)/gm)].map(([, file]) => file);
   const body = list.slice(list.indexOf("async function runPhases"));
   // Files of which it takes only types are no phases.
   const phases = [...list.matchAll(/^import \{([^}]+)\} from "\.\/(.+)";/gm)].map(([, names = "", file]) => ({
-    file: `src/membership/up/${file}`,
+    file,
     calledAt: body.search(new RegExp(`\\b(${names.match(/\w+/g)?.join("|")})\\(`)),
   }));
-  expect(way.filter((file) => file?.startsWith("src/membership/up/"))).toEqual([
-    "src/membership/up/up.ts",
-    ...phases.sort((a, b) => a.calledAt - b.calledAt).map(({ file }) => file),
-  ]);
+  expect(way).toEqual(phases.sort((a, b) => a.calledAt - b.calledAt).map(({ file }) => file));
 });
 
 test("the mock of Proxmox imports nothing from tailmox except how to run a program", async () => {

@@ -1,4 +1,4 @@
-/** Compares the records of ../records/adjustments.ts with the guests as they are now: what can be restored, and where. */
+/** Compares the records of src/state/records/adjustments.ts with the guests as they are now: what can be restored, and where. */
 
 import { listed } from "../../format.ts";
 import { isHibernationKey, isPendingSection, volumesOf } from "../../pve/guests/config.ts";

@@ -1,4 +1,4 @@
-/** Whether a guest can be reached under its address on another node. ../placement/checks/network.ts decides it for each card. */
+/** Whether a guest can be reached under its address on another node. src/placement/checks/network.ts decides it for each card. */
 
 import { unix } from "../../host/unix-text.ts";
 import type { Card, Lan } from "../../state/records/network.ts";

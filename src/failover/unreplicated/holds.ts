@@ -38,7 +38,7 @@ import { startRound } from "./round.ts";
  * 2. It then starts src/services/compare.ts, which first puts back what /etc/pve has lost in a split (../after-split/). Its
  *    passes set the volumes of deleted guests aside (deleted/), and hand each guest with a hold to `reconcile`.
  * 3. `reconcile` releases the holds, or opens a record.
- * 4. service.ts works through the record (see ../failover/failover.ts). It releases the holds only in the stage "saved".
+ * 4. service.ts works through the record (see ../failover.ts). It releases the holds only in the stage "saved".
  *
  * On LVM-thin there are no holds. A disk of another node's guest is itself the mark, and stays until it has been saved.
  *

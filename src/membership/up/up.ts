@@ -1,3 +1,21 @@
+/**
+ * `tailmox up` runs these phases, and starts them again if another host has changed the cluster in the meantime:
+ *
+ * 1. check-host.ts finishes what an interrupted run left behind, and inspects this host.
+ * 2. tailscale.ts logs in to the tailnet, with a plan of its own.
+ * 3. web.ts chooses the access mode of the web interface.
+ * 4. peers.ts queries the other hosts.
+ * 5. new-name.ts tells this host from a peer of the same name. If the host needs a new name, the later phases see it
+ *    under that name, and start again after the rename.
+ * 6. create-or-join.ts waits for this host's turn, and decides whether to create, join, stay or refuse.
+ * 7. forecast.ts forecasts the cluster's stability.
+ * 8. obstacles.ts reports everything that stands in the way at once.
+ * 9. plan.ts combines the remaining work into one plan, which is then confirmed and applied.
+ * 10. verify.ts reads the state again, because an exit status alone never counts as success.
+ *
+ * A host that is in no cluster yet has no `Cluster`, so the phases call the functions of src/pve/ with a plain `Host`.
+ */
+
 import type { Finding } from "../../cluster/peers.ts";
 import { combined, detailsOf, obstacleOf, throwAll, UserError } from "../../errors.ts";
 import type { Host } from "../../host/host.ts";

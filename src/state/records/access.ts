@@ -1,3 +1,9 @@
+/**
+ * Reads and updates a `StateFile`, which features reach as `cluster.state(FILE)`. The files beside this one declare the
+ * stored records and their formats, and each record has an entry in ../registry/. ../settings/ declares the cluster's
+ * settings, which are read with `readSettings`, and changed with `settingSteps` of src/parts/steps.ts.
+ */
+
 import type { Host, Reader, Writer } from "../../host/host.ts";
 import { isClusterWide, parseState, type StateFile } from "../../host/state-file.ts";
 import { readPveFile } from "../../pve/files/pve-files.ts";

@@ -1,4 +1,4 @@
-/** The files with which transfers announce themselves (../transfers/board.ts). */
+/** The files with which transfers announce themselves (src/storage/admission/board.ts). */
 
 import { z } from "zod";
 import type { Probe } from "../../host/gather.ts";

@@ -1,4 +1,4 @@
-/** Reads and changes the cluster's settings. keys.ts declares them, and ../parts/part.ts says how they take effect. */
+/** Reads and changes the cluster's settings. keys.ts declares them, and src/parts/part.ts says how they take effect. */
 
 import type { z } from "zod";
 import { UserError } from "../../errors.ts";

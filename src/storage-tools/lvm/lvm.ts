@@ -1,4 +1,9 @@
-/** Changes of thin volumes. Each function is one change and one round trip, and throws what `thinFailure` returns. */
+/**
+ * Changes of thin volumes. Each function is one change and one round trip, and throws what `thinFailure` returns.
+ *
+ * Every LVM command that changes something must go through this file, where nothing can kill it. Always pass a volume
+ * through `lvPath`, because names.ts shortens the names that are too long for LVM.
+ */
 
 import { obstacleOf } from "../../errors.ts";
 import type { Action } from "../../host/gate.ts";

@@ -5,6 +5,11 @@
  * 2. It finishes the transfer that an earlier run has begun.
  * 3. It takes a version, unless the guest is unchanged (unchanged.ts), and sends it if there is room (admit.ts).
  * 4. It deletes the older syncs, and lets the target's points follow the source's (follow.ts).
+ *
+ * src/services/thin.ts starts src/services/sync.ts for a job that is due, which runs this. take.ts takes a version,
+ * layout.ts says how it is stored, and src/storage-tools/lvm/transfer.ts sends each disk. In a failover or a migration,
+ * promote.ts makes the guest's disks from the newest version. A routine sync lists only its guest's volumes
+ * (`onlyGuest`).
  */
 
 import type { Cluster } from "../../cluster/cluster.ts";

@@ -1,3 +1,9 @@
+/**
+ * Reads a host's view of the tailnet from the `tailscale` command, which the files beside this one use to log in and to
+ * change settings. ../api/ talks to the APIs of Tailscale and Headscale, and ../policy/ reads, evaluates and edits
+ * policy files. docs/dev/facts/tailscale.md has the behaviour on which they rely.
+ */
+
 import { isIPv4, isIPv6 } from "node:net";
 import { z } from "zod";
 import { UserError } from "../../errors.ts";

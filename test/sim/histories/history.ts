@@ -3,7 +3,7 @@ import type { StartMode } from "../../../src/state/settings/keys.ts";
 /*
  * Random histories of a cluster: failures (failures.ts), what the owner does with Proxmox's own tools (by-hand.ts), and
  * tailmox's commands (operator.ts), in any order. seeds.ts draws one, play.ts plays it and checks it against
- * invariants.ts, and search.ts plays many. See docs/dev/contributing.md#random-histories.
+ * invariants.ts, and search.ts plays many. See docs/dev/testing.md#random-histories.
  */
 
 export const BASIC_FAILURES = [
