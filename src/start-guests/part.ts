@@ -1,7 +1,13 @@
 import type { Part, PartStep } from "../parts/part.ts";
 import { hasTag } from "../pve/guests/config.ts";
 import type { GuestSetup } from "../pve/guests/guest.ts";
-import { isCovered, MAY_RUN_TWICE, whyNotChosen, whyNotCovered } from "../quorum/no-quorum/coverage.ts";
+import {
+  isCovered,
+  MAY_RUN_TWICE,
+  PATCHES_PROXMOX,
+  whyNotChosen,
+  whyNotCovered,
+} from "../quorum/no-quorum/coverage.ts";
 import { describeInternetWait } from "../quorum/no-quorum/internet-wait.ts";
 import { allowGuests, allowsExactly, whyModuleUnfit } from "../quorum/no-quorum/module.ts";
 import {
@@ -54,7 +60,7 @@ export const startPart: Part = {
     const mode = settings.get(START_WITHOUT_QUORUM) ?? "off";
     const { key } = WAIT_FOR_INTERNET;
     if (settings.texts.get(key) !== before.texts.get(key)) return [describeInternetWait(settings)];
-    const lines = mode === "off" ? [] : [choice(mode)];
+    const lines = mode === "off" ? [] : [choice(mode), PATCHES_PROXMOX];
     for (const node of (await cluster.config()).members.keys()) {
       const [guests, needed] = await Promise.all([cluster.guests.list(node), readNeeded(cluster.here, node)]);
       const covered = guests.filter((guest) => isCovered(mode, guest)).map(({ id }) => id);

@@ -4,7 +4,7 @@ import { isNamedLikeService } from "../../cluster/guests/boot-needs.ts";
 import { type NodeNeeds, readNeeds } from "../../cluster/guests/read-needs.ts";
 import type { Reader } from "../../host/host.ts";
 import type { Consent } from "../../host/ui.ts";
-import { MAY_RUN_TWICE } from "../../quorum/no-quorum/coverage.ts";
+import { MAY_RUN_TWICE, PATCHES_PROXMOX } from "../../quorum/no-quorum/coverage.ts";
 import { SETTINGS_STATE } from "../../state/records/settings.ts";
 import { START_WITHOUT_QUORUM, type StartMode } from "../../state/settings/keys.ts";
 import { parseSettings, type Settings } from "../../state/settings/settings.ts";
@@ -40,7 +40,7 @@ export async function chooseStartMode(
   if (stored === "off" && !found.some(({ isNew, needs }) => isNew && needs.length > 0)) return undefined;
   const reasons = found.flatMap(recommendation);
   if (offersStartLater && reasons.length === 0) return undefined;
-  progress.note(OFFER, ...reasons, MAY_RUN_TWICE, LATER);
+  progress.note(OFFER, PATCHES_PROXMOX, ...reasons, MAY_RUN_TWICE, LATER);
   return (await ask.goOn("Start guests without quorum?")) ? "all" : "off";
 }
 

@@ -76,6 +76,10 @@ export function whyLocked({ settings }: Pick<GuestSetup, "settings">): string | 
   return lock === undefined || lock === "backup" ? undefined : `it has the lock "${lock}"`;
 }
 
+/** What module.ts does to Proxmox, for wherever the owner chooses the setting. */
+export const PATCHES_PROXMOX =
+  "To start guests without quorum, tailmox replaces three of Proxmox's functions in memory. Proxmox's code on disk stays unchanged.";
+
 /** The price of the setting, for every plan that switches it on. */
 export const MAY_RUN_TWICE =
   "!! If you fail over a guest that starts without quorum, and its old node then boots without contact, it runs at both sites " +

@@ -111,7 +111,9 @@ test("the plan of the setting names the price, the guests that are left out and 
     await sim.addGuest("101", { disks: ["shared"], config: "tags: tailmox-start-without-quorum\n" });
     await sim.applySettings();
     expect(hasUnit()).toEqual([false, false, false]);
-    expect(await choose(sim, "all")).toMatch(/covers: 100\..*101 still waits.*shared storage.*both sites/s);
+    expect(await choose(sim, "all")).toMatch(
+      /Proxmox's functions.*covers: 100\..*101 still waits.*shared storage.*both sites/s,
+    );
     expect(hasUnit()).toEqual([true, true, true]);
     expect(await problemsOf(sim)).toEqual(["start-without-quorum-tag"]);
     expect(await choose(sim, undefined)).toContain("will not come back from a reboot");

@@ -7,7 +7,7 @@ import { withStartChoice } from "../../../../src/membership/remote/form-cluster.
 import { createController } from "../../../../src/membership/remote/hosts.ts";
 import { readLocalHost } from "../../../../src/membership/up/check-host.ts";
 import { undo } from "../../../../src/membership/up/undo.ts";
-import { MAY_RUN_TWICE } from "../../../../src/quorum/no-quorum/coverage.ts";
+import { MAY_RUN_TWICE, PATCHES_PROXMOX } from "../../../../src/quorum/no-quorum/coverage.ts";
 import { START_UNIT } from "../../../../src/state/records/no-quorum.ts";
 import { SETTINGS_STATE } from "../../../../src/state/records/settings.ts";
 import { parseSettings } from "../../../../src/state/settings/settings.ts";
@@ -70,6 +70,7 @@ scenario(
     await runUp(sim, "pve1", {}, owner(true));
     expect([modeOn(sim), offers(sim)]).toEqual(["off", 1]);
     expect(sim.output).toContain(MAY_RUN_TWICE);
+    expect(sim.output).toContain(PATCHES_PROXMOX);
     await expectRefusal(sim, "E_RISK", () => runUp(sim, "pve2", {}, owner(false)));
     await runUp(sim, "pve2", {}, owner(true));
     expect(sim.output.join("\n")).toMatch(/^Recommended.*gateway 192.168.2.1 is guest 200/m);
