@@ -107,8 +107,8 @@ const RULES: readonly Rule[] = [
     home: ["activity/pauses.ts", "state/records/"],
   },
   {
-    what: "installing the protection",
-    pattern: /(?<!function )\bstartProtection\(/,
+    what: "installing the hold service",
+    pattern: /(?<!function )\bstartHoldService\(/,
     home: ["parts/holds.ts"],
   },
   {
@@ -246,7 +246,9 @@ test("lines and words of other programs are matched with unix() of host/unix-tex
   // These read our own manual, and what people type or paste.
   const isOurs = (file: string) => /^(?:commands\/help|links\/forecast\/|state\/settings\/)/.test(file);
   const isParser = (file: string) =>
-    /^(?:model|pve|storage|membership\/(?:import|leave|remove))\//.test(file);
+    /^(?:versions|placement|config-merge|storage|replica-plan)\//.test(file) ||
+    /^(?:parts|holds|quorum|activity|cluster|space|state)\//.test(file) ||
+    /^(?:pve|storage-tools|membership\/(?:import|leave|remove))\//.test(file);
   const found = sources.flatMap(({ file, code }) =>
     isOurs(file) ? [] : barePatterns(code, isParser(file)).map((one) => `${file}: ${one}`),
   );

@@ -21,7 +21,7 @@ const PROGRAMS = {
 
 /** With this module, each round of await-change.pl runs the mock of `sleep` too. */
 const ROUNDS_MODULE = '*CORE::GLOBAL::sleep = sub { system("sleep") == 0 or exit 1 }; 1';
-const source = (path: string) => readFileSync(join(projectDir, "src/model", path), "utf8");
+const source = (path: string) => readFileSync(join(projectDir, "src/holds", path), "utf8");
 
 export const SYNCED = "rpool/data/vm-100-disk-0@__replicate_100-0_1000__\t0\n";
 export const HOLD = "zfs hold tailmox rpool/data/vm-100-disk-0@tailmox-lost-NOW";
@@ -39,7 +39,7 @@ export async function protect(verb: string, files: Readonly<Record<string, strin
     "etc/pve/.vmlist": readFileSync(join(RECORDED, ".vmlist"), "utf8"),
     "etc/pve/storage.cfg": "rbd: ceph\n\tpool rbd\n\nzfspool: local-zfs\n\tpool rpool/data\n",
     "var/lib/tailmox/replicated": "pool rpool/data\n",
-    "var/lib/tailmox/await-change.pl": source("protection/await-change.pl"),
+    "var/lib/tailmox/await-change.pl": source("await-change.pl"),
     "bin/Rounds.pm": ROUNDS_MODULE,
     ...(verb === "watch" && { "run/tailmox/held-pools": "rpool/data\n" }),
     ...Object.fromEntries(
