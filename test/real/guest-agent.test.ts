@@ -16,7 +16,7 @@ mkdir -p /var/run; exec /usr/sbin/qemu-ga --path /dev/vport*p1 --fsfreeze-hook=/
 
 const VM = `${busyBoxIn("/tmp/initrd")}
 ${scriptFile("init", INIT)}
-${scriptFile("hook", "[ ! -e /slow-$1 ] || sleep 15")}
+${scriptFile("hook", "touch /did-$1; [ ! -e /slow-$1 ] || sleep 15")}
 ${copyModules("virtio_blk virtio_console")}
 cp --parents /usr/sbin/qemu-ga $(ldd /usr/sbin/qemu-ga | grep -oP '/\\S+(?= \\(0x)') .
 find . | busybox cpio -o -H newc >/var/lib/vz/initrd
@@ -114,5 +114,12 @@ describeLab("a sync on LVM-thin freezes a Linux VM through its guest agent", () 
     expect(await pauses()).toBe(before + 1);
     await inside("mount -t ext4 /dev/vda /vda");
     await expectReplica("unmounted");
+  });
+
+  test("it is not frozen once the owner has set freeze-fs-on-backup=0, the only such option of 8.4", async () => {
+    await inside("rm /did-freeze; echo unfrozen >/vda/file; sync");
+    await sh(`qm set 100 --agent 1,freeze-fs-on-backup=0; ${SYNC}`);
+
+    await inside("test ! -e /did-freeze");
   });
 });

@@ -11,10 +11,11 @@ import { until } from "../scenarios/lan-site.ts";
 import { BOTH, twoSites, untilQuorate } from "../scenarios/replicas.ts";
 import { checksumOf, fillVolume } from "../scenarios/volumes.ts";
 
-const [UNDONE, SHUT_DOWN] = [100, 101];
+const [UNDONE, SHUT_DOWN, RESTORED] = [100, 101, 102];
+const ALL = [UNDONE, SHUT_DOWN, RESTORED];
 const diskOf = (id: number) => `vm-${id}-disk-0`;
 
-/** Both guests share one outage. Each test continues where the previous one ended. */
+/** The guests share one outage. Each test continues where the previous one ended. */
 describeLab("the owner fails over from a node that has only lost its connection", () => {
   let lab: Fixture;
   let pids: string;
@@ -31,7 +32,7 @@ describeLab("the owner fails over from a node that has only lost its connection"
 
   beforeAll(async () => {
     lab = await twoSites("mistaken-failover", "pve9");
-    for (const id of [UNDONE, SHUT_DOWN]) {
+    for (const id of ALL) {
       await replicatedVm(lab, id);
       await lab.sh("pve1", `qm start ${id}`);
     }
@@ -39,7 +40,7 @@ describeLab("the owner fails over from a node that has only lost its connection"
     await cutRole(lab.plan, "pve1");
     await waitForVotes(lab.plan, [lab.host("pve2")], { quorate: false, votes: 1 });
     await succeeds(lab, "pve2", "failover pve1 --accept-risk node-is-off alive");
-    for (const id of [UNDONE, SHUT_DOWN])
+    for (const id of ALL)
       data.set(id, {
         home: await fillVolume(lab, "pve1", diskOf(id)),
         copy: await fillVolume(lab, "pve2", diskOf(id)),
@@ -50,7 +51,7 @@ describeLab("the owner fails over from a node that has only lost its connection"
   test("--undo works while that node is unreachable", async () => {
     await obeyShutdown(lab, "pve2", UNDONE);
     await succeeds(lab, "pve2", `failback ${UNDONE} --undo`);
-    expect(await runningOn(lab, "pve2")).toEqual([SHUT_DOWN]);
+    expect(await runningOn(lab, "pve2")).toEqual([SHUT_DOWN, RESTORED]);
   });
 
   test("a guest whose copy was only shut down keeps running at home, and is reported", async () => {
@@ -68,6 +69,23 @@ describeLab("the owner fails over from a node that has only lost its connection"
     await succeeds(lab, "pve2", `failback pve1 ${SHUT_DOWN} --undo`);
     for (const id of [SHUT_DOWN, UNDONE]) await expectKeptAtHome(id);
     expect(await readPids()).toBe(pids);
-    expect(await runningOn(lab, "pve2")).toEqual([]);
+    expect(await runningOn(lab, "pve2")).toEqual([RESTORED]);
+  });
+
+  test("after a backup was restored over a guest, --undo puts home's disk back into its slot", async () => {
+    const { home = "" } = data.get(RESTORED) ?? {};
+    await untilKept(lab, "pve1", RESTORED);
+    await lab.sh(
+      "pve2",
+      `set -e; qm stop ${RESTORED}; vzdump ${RESTORED} --storage local --mode stop
+      qmrestore /var/lib/vz/dump/vzdump-qemu-${RESTORED}-*.vma ${RESTORED} --force`,
+    );
+    await until(lab, "pve2", `systemctl start tailmox-config.service; pvesr run --id ${RESTORED}-0`);
+
+    console.log(await succeeds(lab, "pve2", `failback ${RESTORED} --undo`));
+
+    const config = await lab.sh("pve1", `qm config ${RESTORED}`);
+    const [, attached = "none"] = /^scsi0: local-zfs:([^,\n]+)/m.exec(config) ?? [];
+    expect(await checksumOf(lab, "pve1", attached)).toBe(home);
   });
 });

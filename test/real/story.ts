@@ -37,7 +37,8 @@ export function tell<Hosts>(title: string, story: Story<Hosts>): void {
       hosts = await (isKept ? story.reopen(fixtureOf(await loadLab(story.lab))) : story.prepare(story.lab));
     });
     afterAll(async () => {
-      if (chosen === undefined && labExists(story.lab)) await takeDown(await loadLab(story.lab));
+      const isRetained = chosen !== undefined || (failed !== undefined && process.env.TAILMOX_RETAIN === "1");
+      if (!isRetained && labExists(story.lab)) await takeDown(await loadLab(story.lab));
     });
 
     for (const [step, play] of story.steps.slice(first - 1, last))

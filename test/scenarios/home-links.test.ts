@@ -9,6 +9,7 @@ import { loginServer } from "../../lab/tailnet/login-server.ts";
 import { poll } from "../../src/host/run.ts";
 import { describeLab } from "../lab-only.ts";
 import { type Fixture, startFixture } from "./fixture.ts";
+import { sendLargeMessages } from "./large-messages.ts";
 
 const DSL = { rateMbit: 6, queueBytes: 30_000 };
 
@@ -90,7 +91,7 @@ describeLab("the join on home links", () => {
 
   test("a cluster that was created without small messages gets them before the join", async () => {
     await start(DSL);
-    await lab.sh("pve1", WITHOUT_SMALL_MESSAGES);
+    await sendLargeMessages(lab, ["pve1"]);
     await expectJoin();
   });
 
@@ -171,11 +172,3 @@ describeLab("the join on home links", () => {
       );
   }
 });
-
-const WITHOUT_SMALL_MESSAGES = `set -e
-until touch /etc/pve/lived-in; do sleep 1; done
-sed -e '/netmtu/d' -e 's/config_version: .*/config_version: 50/' /etc/pve/corosync.conf > /etc/pve/corosync.conf.new
-mv /etc/pve/corosync.conf.new /etc/pve/corosync.conf
-while grep -q netmtu /etc/corosync/corosync.conf; do sleep 1; done
-systemctl restart corosync
-until touch /etc/pve/lived-in; do sleep 1; done`;

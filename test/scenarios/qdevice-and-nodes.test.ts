@@ -3,6 +3,7 @@ import { waitForVotes } from "../../lab/flows/cut-and-return.ts";
 import scenario from "../../lab/scenarios/qdevice.ts";
 import { describeLab } from "../lab-only.ts";
 import { type Fixture, STARTABLE, startFixture } from "./fixture.ts";
+import { sendLargeMessages } from "./large-messages.ts";
 import { allowVotes, logInWitness } from "./witness.ts";
 
 /** Two nodes with a QDevice, and an HA resource where the programs have HA. Nobody can log in to the QDevice host. */
@@ -25,9 +26,26 @@ describeLab("the QDevice follows the number of nodes", () => {
       qm create 100 ${STARTABLE} && ha-manager add vm:100
       until ha-manager status | grep -q 'vm:100 (pve1, started)'; do sleep 2; done`,
     );
-    since = (await fixture.sh("pve1", "date +@%s")).trim();
   });
   afterAll(() => fixture.close());
+
+  test("it votes again after `away` has restarted corosync on both nodes for small messages", async () => {
+    const nodes = ["pve1", "pve2"] as const;
+    await sendLargeMessages(fixture, nodes);
+    await waitForVotes(fixture.plan, nodes.map(fixture.host), { quorate: true, votes: 3 });
+
+    const said = await fixture.tailmox("pve1", "away", "pve2", "--yes");
+
+    expect(said.text).toContain("restart it on pve1, pve2");
+    expect(said.exitCode).toBe(0);
+    since = (await fixture.sh("pve1", "date +@%s")).trim();
+    for (const node of nodes) {
+      expect(await fixture.sh(node, "corosync-cmapctl -g totem.netmtu")).toContain("= 1080");
+      expect((await fixture.sh(node, "pvecm status")).match(/ A,V,NMW /g)).toHaveLength(2);
+    }
+    await expectVotes(nodes, 3);
+    expect((await fixture.tailmox("pve1", "back", "pve2", "--yes")).exitCode).toBe(0);
+  });
 
   test("it is set aside when a third node joins", async () => {
     const said = await fixture.up("pve3");
