@@ -8,8 +8,8 @@ const MOST_BYTES = 16_000_000;
 let hasReadInput = false;
 
 /**
- * Reads a file that the user has named, in any common encoding. "-" is standard input. Throws an Error if it is
- * unreadable or too large.
+ * Reads a text file that the user has named. "-" is standard input. Throws an Error if it is unreadable, too large or
+ * in an unsupported encoding.
  */
 export async function readGiven(path: string): Promise<string> {
   if (path !== "-") {
@@ -33,28 +33,24 @@ export async function readGiven(path: string): Promise<string> {
   return decodeText(Buffer.concat(chunks));
 }
 
-/** Decodes UTF-8 or UTF-16 with or without a byte order mark, and anything else as Windows-1252. */
-export function decodeText(bytes: Uint8Array): string {
-  const [first, second] = bytes;
-  // Without a byte order mark, UTF-16 is recognized by the zero byte in its first character.
-  if ((first === 0xff && second === 0xfe) || (first && second === 0)) return decode("utf-16le", bytes);
-  if ((first === 0xfe && second === 0xff) || (first === 0 && second)) return decode("utf-16be", bytes);
-  try {
-    return new TextDecoder("utf-8", { fatal: true }).decode(bytes);
-  } catch {
-    return decode("windows-1252", bytes);
-  }
+/** Decodes UTF-8, or UTF-16 with a byte order mark. Other encodings cannot be told apart, so they are refused. */
+async function decodeText(bytes: Uint8Array): Promise<string> {
+  // Most commands read no such file, and need not load the library.
+  const { legacyHookDecode } = await import("@exodus/bytes/encoding-lite.js");
+  const text = legacyHookDecode(bytes, "utf-8");
+  // The decoder turns invalid bytes into U+FFFD. UTF-16 without a mark can be valid UTF-8, but is full of zeros.
+  const invalid = text.split(LINE_END).findIndex((line) => line.includes("\uFFFD") || line.includes("\0"));
+  if (invalid >= 0) throw new Error(`line ${invalid + 1} has an invalid character; save the file as UTF-8`);
+  return text;
 }
 
-function decode(encoding: "utf-16le" | "utf-16be" | "windows-1252", bytes: Uint8Array): string {
-  return new TextDecoder(encoding).decode(bytes);
-}
+const LINE_END = /\r\n?|\n/;
 
 /** The lines that are not blank, without the invisible characters that come along when text is copied from a page. */
 export function givenLines(text: string): { readonly number: number; readonly text: string }[] {
   return text
     .replace(/\p{Cf}/gu, "")
-    .split(/\r\n?|\n/)
+    .split(LINE_END)
     .flatMap((line, index) => (line.trim() === "" ? [] : { number: index + 1, text: line }));
 }
 

@@ -2,11 +2,17 @@ import { afterAll, expect, test } from "bun:test";
 import { mkdtempSync, rmSync, truncateSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import { decodeText, keyLines, readGiven } from "../../../src/host/given-file.ts";
+import { keyLines, readGiven } from "../../../src/host/given-file.ts";
 import { run } from "../../../src/host/run.ts";
 
 const dir = mkdtempSync(join(tmpdir(), "given-"));
 afterAll(() => rmSync(dir, { recursive: true }));
+
+function readSaved(bytes: Uint8Array): Promise<string> {
+  const file = join(dir, "saved");
+  writeFileSync(file, bytes);
+  return readGiven(file);
+}
 
 const utf16 = (text: string) => Buffer.from(text, "utf16le");
 test.each([
@@ -14,13 +20,22 @@ test.each([
   ["UTF-8 with a mark", Buffer.from("\uFEFFpve1=grün\n")],
   ["UTF-16, as PowerShell writes it", utf16("\uFEFFpve1=grün\n")],
   ["UTF-16 the other way round", utf16("\uFEFFpve1=grün\n").swap16()],
-  ["UTF-16 without a mark", utf16("pve1=grün\n")],
-  ["Windows' code page", Buffer.from("pve1=grün\n", "latin1")],
-])("text is read from %s", (_, bytes) => expect(decodeText(bytes)).toBe("pve1=grün\n"));
+])("text is read from %s", async (_, bytes) => expect(await readSaved(bytes)).toBe("pve1=grün\n"));
 
-test("an empty file is empty, and a code page has its euro sign", () => {
-  expect(decodeText(new Uint8Array())).toBe("");
-  expect(decodeText(new Uint8Array([0x80, 0x35]))).toBe("€5");
+test("an empty file is empty", async () => {
+  expect(await readSaved(new Uint8Array())).toBe("");
+});
+
+test.each([
+  ["Windows-1251", Buffer.from("# hosts\r\npve1=\xe4\xee\xec\r\n", "latin1"), 2],
+  ["Mac Roman", Buffer.from("# hosts\rpve1=gr\x9fn\r", "latin1"), 2],
+  ["Windows-1252", Buffer.from("pve1=grün\n", "latin1"), 1],
+  ["UTF-16 without a mark", utf16("pve1=green\n"), 1],
+  ["UTF-16 that is cut off", utf16("\uFEFF# hosts\npve1=grün").subarray(0, -1), 2],
+])("%s is refused with the line, but without its text, which may be a secret", async (_, bytes, line) => {
+  await expect(readSaved(bytes)).rejects.toMatchObject({
+    message: `line ${line} has an invalid character; save the file as UTF-8`,
+  });
 });
 
 test("an oversized file is refused at once, even if its size is not known in advance", async () => {
