@@ -1,3 +1,4 @@
+import { CsvError, type Options, parse } from "csv-parse/sync";
 import { type OnIgnored, quoted, quotedList } from "./given-json.ts";
 
 /** The columns, by the key that each has in the JSON form. */
@@ -18,6 +19,7 @@ const KEYS = Object.keys(COLUMNS) as Key[];
 const REQUIRED = ["from", "to", "rttMs"] as const;
 /** The header is looked for this far down, below any titles. */
 const HEADER_LINES = 50;
+const COMMENT = /^\s*#/;
 
 interface Reading {
   readonly invalid: (why: string) => Error;
@@ -37,7 +39,7 @@ export function parseLatencyCsv(text: string, reading: Reading): unknown {
   const isPercent = /%|pct|percent/i.test(header[keys.indexOf("loss")] ?? "");
   const hosts = new Map<string, { readonly name: string }>();
   const links: Partial<Record<Key, string | number>>[] = [];
-  for (const { number, cells } of rowsOf(lines, top + 1, divider)) {
+  for (const { number, cells } of rowsOf(lines.slice(top + 1), top + 1, divider, reading)) {
     const link: (typeof links)[number] = {};
     for (const [index, cell] of cells.entries()) {
       const key = keys[index];
@@ -70,7 +72,7 @@ function headerOf(lines: readonly string[], { invalid, onIgnored }: Reading) {
   const complete = candidates.filter(({ found }) => found.length === REQUIRED.length);
   // Some tools write the header as a comment, but a comment may also be a former header.
   const best =
-    complete.find(({ top }) => !/^\s*#/.test(lines[top] ?? "")) ??
+    complete.find(({ top }) => !COMMENT.test(lines[top] ?? "")) ??
     complete[0] ??
     candidates.find(({ found }) => found.length > 0);
   // Without a header the file may hold anything, such as passwords, so nothing of it is shown.
@@ -84,9 +86,10 @@ function headerOf(lines: readonly string[], { invalid, onIgnored }: Reading) {
         : "";
     throw invalid(`the header in line ${best.top + 1} has no column ${missing.join(" or ")}${instead}`);
   }
-  for (const { number, cells } of rowsOf(lines.slice(0, best.top), 0, best.divider)) {
-    const isTitle = cells.filter((cell) => cell !== "").length < REQUIRED.length;
-    if (!isTitle) onIgnored(`line ${number} is ignored, because it is above the header`);
+  for (const [index, line] of lines.slice(0, best.top).entries()) {
+    const isTitle = cellsOf(line, best.divider).filter((cell) => cell !== "").length < REQUIRED.length;
+    if (!isTitle && !COMMENT.test(line))
+      onIgnored(`line ${index + 1} is ignored, because it is above the header`);
   }
   return best;
 }
@@ -109,32 +112,37 @@ function keyOf(name: string): Key | undefined {
   return /^loss(?:pct|percent)$/.test(letters) ? "loss" : KEYS.find((key) => key.toLowerCase() === letters);
 }
 
-/** Yields the rows from a line on, except empty ones and comments. */
-function* rowsOf(lines: readonly string[], first: number, divider: string) {
-  for (let index = first; index < lines.length; index++) {
-    const number = index + 1;
-    let row = lines[index] ?? "";
-    if (/^\s*#/.test(row)) continue;
-    // A quoted cell may contain line breaks, as a spreadsheet's column of notes does.
-    const isOpen = new RegExp(`(?:^|${divider}) *"(?:[^"]|"")*$`);
-    if (row.includes('"') && row.split('"').length % 2 === 0 && isOpen.test(row)) {
-      const rest = lines.slice(index + 1, index + 20);
-      const length = rest.findIndex((line) => line.split('"').length % 2 === 0) + 1;
-      row = [row, ...rest.slice(0, length)].join(" ");
-      index += length;
-    }
-    const cells = cellsOf(row, divider);
-    if (cells.some((cell) => cell !== "")) yield { number, cells };
+/** The spaces and quotes are forgiven as in `home, "21,5", 5" disk`, because people also type these files. */
+const DIALECT: Options = { trim: true, relax_quotes: true, relax_column_count: true };
+
+/** The rows below the header, except empty ones and comments. `above` is the number of lines before them. */
+function rowsOf(lines: readonly string[], above: number, delimiter: string, { invalid }: Reading) {
+  const rows: { number: number; cells: string[] }[] = [];
+  try {
+    parse(lines.join("\n"), {
+      ...DIALECT,
+      delimiter,
+      comment: "#",
+      comment_no_infix: true,
+      skip_records_with_empty_values: true,
+      on_record: (cells, read) => {
+        // A quoted cell may contain line breaks, as a spreadsheet's column of notes does.
+        const flat = cells.map((cell) => cell.replaceAll("\n", " ").trim());
+        rows.push({ number: above + read.lines, cells: flat });
+        return null;
+      },
+    });
+  } catch (error) {
+    if (!(error instanceof CsvError)) throw error;
+    throw invalid(`a cell after line ${rows.at(-1)?.number ?? above} does not end with its closing quote`);
   }
+  return rows;
 }
 
-/** A quoted cell may contain the separator, as in "21,5". */
-function cellsOf(row: string, divider: string): string[] {
-  if (!row.includes('"')) return row.split(divider).map((cell) => cell.trim());
-  const cell = new RegExp(` *(?:"((?:[^"]|"")*)" *|([^${divider}]*))(?:${divider}|$)`, "g");
-  return [...row.matchAll(cell)].map(([, inQuotes, bare = ""]) =>
-    (inQuotes?.replaceAll('""', '"') ?? bare).trim(),
-  );
+/** The cells of a line that may be the header. A title need not be valid CSV, and then has none. */
+function cellsOf(line: string, delimiter: string): string[] {
+  const [cells = []] = parse(line, { ...DIALECT, delimiter, skip_records_with_error: true });
+  return cells.map((cell) => cell.trim());
 }
 
 /** A cell may have its column's unit. Returns undefined if it is not a number. */

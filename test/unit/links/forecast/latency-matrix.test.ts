@@ -150,6 +150,12 @@ describe("a latency matrix from CSV", () => {
     ["another unit", "from,to,rtt_us\na,b,900", 'no column rtt_ms, and "rtt_us" is not understood'],
     ["another unit in a cell", "from,to,rtt_ms\na,b,2 s", "line 2: rtt_ms is not a number"],
     ["a column twice", "from,to,rtt_ms,loss,Loss\na,b,1,0,0", '"Loss" repeats'],
+    [
+      "an open quote",
+      'from,to,rtt_ms,note\na,b,1,\na,c,1,"slow\nb,c,1,\n',
+      "a cell after line 2 does not end",
+    ],
+    ["a word below a title", "Links\r\nfrom,to,rtt_ms\r\n# May\r\n\r\na,b,fast", "line 5: rtt_ms"],
     ["six columns", "from,to,rtt_ms,jitter_ms,loss\na,b,1,2,0,9", "line 2"],
     ["loss in per cent", "from,to,rtt_ms,jitter_ms,loss\na,b,1,2,3", "link a to b, loss"],
   ])("refuses %s, with the line", (_, text, message) => {
@@ -205,6 +211,11 @@ describe("a latency matrix as spreadsheets and tailmox save it", () => {
       "quotes",
       '"from","to","rtt_ms","jitter_ms","loss"\n"home","parents","21,5","1,2","0,003"\n"parents","fra1","18,25"\n',
     ],
+    [
+      "spaces before quotes, and stray quotes",
+      '"Our" links\nfrom, to, rtt_ms, jitter_ms, loss, note\nhome, "parents", "21,5", 1.2, 0.003, 19" rack\nparents, fra1, 18.25\n',
+    ],
+    ["mixed line ends", "from,to,rtt_ms,jitter_ms,loss\r\nhome,parents,21.5,1.2,0.003\nparents,fra1,18.25\r"],
     ["another order", "loss,to,from,jitter_ms,rtt_ms\n0.003,parents,home,1.2,21.5\n,fra1,parents,,18.25\n"],
     [
       "units, a comment and old line ends",
