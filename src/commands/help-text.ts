@@ -5,63 +5,66 @@ import { allSections, anchorOf } from "./help-sections.ts";
 
 /** Renders Markdown as plain text of 80 columns, from which commands can be copied. */
 export function readable(markdown: string): string {
-  const text = markdown
-    .replace(/^!\[.*\n/gm, "")
-    .replace(/^ *<!--.*-->\n/gm, "")
-    .replace(/^\|.*\|\n\|[-|: ]+\|\n(?:\|.*\|(?:\n|$))*/gm, listOfTable)
-    .replace(/\[([^\]]+)\]\(([^)\s]+)\)/g, formatLink);
-  let isCode = false;
-  let isList = false;
-  // Bun must not wrap the text, because it would break a long command in the middle of a word.
-  const lines = Bun.markdown.ansi(text, { colors: false, columns: 0 }).split("\n");
-  const shown = lines.flatMap((line) => {
-    // These lines enclose a code block, and the first names its language. Each line inside starts with a bar.
-    if (/^ *\+-(?: \S+)?$/.test(line)) {
-      isCode = !isCode;
-      return [""];
-    }
-    if (isCode) return [line.replace(/\| ?/, "    ").trimEnd()];
-    const [lead = ""] = /^ *(?:\* |\d+\. )?/.exec(line) ?? [];
-    // A bare URL is rendered as a link to itself, and would appear twice.
-    const rest = line.slice(lead.length).replace(/(https?:\S+) \(\1\)/g, "$1");
-    const isFirst = lead.trim() !== "" && !isList;
-    isList = lead !== "" || line === "";
-    return [...(isFirst ? [""] : []), ...wrap(rest, lead, " ".repeat(lead.length))];
-  });
-  return shown
+  return Bun.markdown
+    .render(markdown, AS_TEXT)
+    .split("\n")
+    .flatMap((line) => {
+      if (line.includes(VERBATIM)) return [line.replace(VERBATIM, "    ").trimEnd()];
+      const [lead = ""] = /^ *(?:\* |\d+\. )?/.exec(line) ?? [];
+      return wrap(line.slice(lead.length), lead, " ".repeat(lead.length));
+    })
     .join("\n")
     .replace(/\n{3,}/g, "\n\n")
     .trim();
 }
 
-/** Turns each row of a table into a list item, because the cells would be too narrow in 80 columns. */
-function listOfTable(table: string): string {
-  const [head = [], , ...rows] = table.trimEnd().split("\n").map(cellsOf);
-  const entries = rows.map(([first = "", ...cells]) => {
-    const below = cells.flatMap((cell, index) => {
-      const name = cells.length > 1 ? head[index + 1] : "";
-      return cell === "" ? [] : [`    - ${name ? `${name}: ` : ""}${cell}`];
-    });
-    return [`- ${first === "" ? "also" : first}`, ...below].join("\n");
-  });
-  return `${entries.join("\n")}\n`;
+/** Marks a line of a code block, which must not be wrapped. Markdown itself cannot contain this character. */
+const VERBATIM = "\0";
+
+/** The lines are wrapped afterwards, because their indentation is only known when all lists around them are rendered. */
+const AS_TEXT: Bun.markdown.RenderCallbacks = {
+  heading: (text, { level }) => `${text}\n${(["=", "-"][level - 1] ?? "").repeat(text.length)}\n\n`,
+  paragraph: (text) => `${text}\n\n`,
+  code: (text) => `\n\n${text.replace(/^/gm, VERBATIM)}\n`,
+  list: (items) => `\n${items}\n`,
+  listItem: (text, { ordered, start = 1, index }) =>
+    ordered ? listItem(text, `${start + index}. `.padStart(6)) : listItem(text),
+  th: (text) => `${text}\t`,
+  td: (text) => `${text}\t`,
+  tr: (cells) => `${cells.slice(0, -1)}\n`,
+  table: listOfTable,
+  link: (label, { href }) => formatLink(label, href),
+  image: () => "",
+  html: () => "",
+};
+
+function listItem(text: string, marker = "  * "): string {
+  return `${marker}${text.trimEnd().replaceAll("\n", `\n${" ".repeat(marker.length)}`)}\n`;
 }
 
-/** A pipe inside a cell is escaped with a backslash. */
-function cellsOf(row: string): string[] {
-  return row
-    .replace(/^\||\|$/g, "")
-    .split(/(?<!\\)\|/)
-    .map((cell) => cell.trim().replaceAll("\\|", "|"));
+/** Turns each row of a table into a list item, because the cells would be too narrow in 80 columns. */
+function listOfTable(table: string): string {
+  const [head = [], ...rows] = table
+    .slice(0, -1)
+    .split("\n")
+    .map((row) => row.split("\t"));
+  const items = rows.map(([first = "", ...cells]) => {
+    const below = cells.map((cell, index) => {
+      const name = cells.length > 1 ? head[index + 1] : "";
+      return cell === "" ? "" : listItem(name ? `${name}: ${cell}` : cell);
+    });
+    return listItem(`${first === "" ? "also" : first}\n${below.join("")}`);
+  });
+  return `${items.join("")}\n`;
 }
 
 /** A link to a built-in page or section names the command that shows it. Any other page is reduced to the link's text. */
-function formatLink(link: string, label: string, target: string): string {
-  if (/^https?:/.test(target)) return link;
+function formatLink(label: string, target: string): string {
+  if (/^https?:/.test(target)) return label === target ? target : `${label} (${target})`;
   const [, name = "", anchor] = /([\w-]+)\.md(?:#(.+))?$/.exec(target) ?? [];
   const topic = name.toLowerCase();
   if (!(topic in TOPICS)) return label;
   const section = allSections().find((one) => one.topic === topic && anchorOf(one.heading) === anchor);
-  const command = `\`tailmox help ${section ? placeOf(section) : topic}\``;
+  const command = `tailmox help ${section ? placeOf(section) : topic}`;
   return label.endsWith(`${name}.md`) ? command : `${label} (${command})`;
 }
