@@ -1,3 +1,4 @@
+import { quantile } from "d3-array";
 import type { Reader } from "./host.ts";
 import { assertPresent } from "./run.ts";
 import { unix } from "./unix-text.ts";
@@ -100,21 +101,12 @@ export interface RttFigures {
 
 /** Returns undefined for an empty list. */
 export function rttFigures(rttMs: readonly number[]): RttFigures | undefined {
-  const sorted = [...rttMs].sort((a, b) => a - b);
-  const max = sorted.at(-1);
-  if (max === undefined) return undefined;
-  const p95 = quantile(sorted, 0.95);
-  return { median: quantile(sorted, 0.5), p95, max, jitter: (p95 - quantile(sorted, 0.05)) / 1.37 };
+  if (rttMs.length === 0) return undefined;
+  const [p5 = 0, median = 0, p95 = 0, max = 0] = [0.05, 0.5, 0.95, 1].map((share) => quantile(rttMs, share));
+  return { median, p95, max, jitter: (p95 - p5) / 1.37 };
 }
 
 /** Estimates the packet loss of one direction from lost pings, assuming that both directions lose equally. */
 export function oneWayLoss(sent: number, lost: number): number {
   return 1 - Math.sqrt(1 - lost / sent);
-}
-
-/** Interpolates between the two nearest values. `sorted` must not be empty. */
-function quantile(sorted: readonly number[], share: number): number {
-  const position = share * (sorted.length - 1);
-  const [low, high] = [sorted[Math.floor(position)] ?? 0, sorted[Math.ceil(position)] ?? 0];
-  return low + (high - low) * (position % 1);
 }
