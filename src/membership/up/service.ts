@@ -6,6 +6,7 @@ import type { Progress } from "../../host/ui.ts";
 import { daysUntil } from "../../pve/web-certificate.ts";
 import { approvedAddresses, type ServiceName, serviceNameBeside } from "../../tailnet/cli/serve.ts";
 import { readTailnet, type TailnetStatus } from "../../tailnet/cli/tailnet.ts";
+import { isTooOldForServices } from "../../tailnet/services.ts";
 import { askServicePort } from "../steps/offer-service.ts";
 
 /** The state of a Service after `up`. It is part of the output of --json. */
@@ -31,7 +32,7 @@ export async function assertServiceCan(
       fix: "enable HTTPS certificates, or omit --service",
     });
   }
-  if (isOlder(status.version)) {
+  if (isTooOldForServices(status.version)) {
     throw lacks(`Tailscale ${status.version} on this host is too old for Services`, {
       likely: "Services require Tailscale 1.86 or later",
       fix: "update Tailscale on this host (apt-get install tailscale), or omit --service",
@@ -88,12 +89,6 @@ const MISSING = (service: string) => [
 async function approved(host: Host, service: string): Promise<string[] | undefined> {
   const facts = await readTailnet(host);
   return facts.kind === "answers" ? approvedAddresses(facts.status.capabilities, service) : undefined;
-}
-
-/** Source: docs/dev/facts/tailscale.md#services. An unknown version counts as new enough. */
-function isOlder(version: string): boolean {
-  const [, major, minor] = /^(\d+)\.(\d+)/.exec(version) ?? [];
-  return major === "1" && Number(minor) < 86;
 }
 
 function lacks(what: string, about: { likely: string; fix: string }): UserError {

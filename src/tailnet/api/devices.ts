@@ -1,5 +1,6 @@
 import { UserError } from "../../errors.ts";
 import { answersTo } from "../../host/names.ts";
+import { isTooOldForServices } from "../services.ts";
 import type { ControlPlane, Device, Service, ServiceHost } from "./server.ts";
 
 interface PruneOptions {
@@ -154,7 +155,7 @@ export function serviceState(
 }
 
 function obstacleOf(service: string, device: Device, offer: ServiceHost | undefined): string | undefined {
-  if (isOlder(device.version, 1, 86))
+  if (isTooOldForServices(device.version))
     return `Tailscale ${device.version} is too old for Services; update it to 1.86 or later`;
   if (!device.online) return "it is offline";
   const serve = `tailscale serve --service=${service} --https=443 https+insecure://127.0.0.1:8006`;
@@ -167,11 +168,4 @@ function obstacleOf(service: string, device: Device, offer: ServiceHost | undefi
   if (offer.configured !== "ready")
     return `it is not ready (${offer.configured}). On that node, run: tailscale serve clear ${service}; ${serve}`;
   return undefined;
-}
-
-/** An unknown version counts as new enough. */
-function isOlder(version: string, major: number, minor: number): boolean {
-  const [, ownMajor, ownMinor] = /^(\d+)\.(\d+)/.exec(version) ?? [];
-  if (ownMajor === undefined) return false;
-  return Number(ownMajor) < major || (Number(ownMajor) === major && Number(ownMinor) < minor);
 }
