@@ -227,8 +227,12 @@ function poolMetrics({ pools }: Figures): string[] {
 function metric(name: string, help: string, samples: readonly Sample[]): string {
   const lines = samples.flatMap(([labels, value]) => {
     if (value === null || value === undefined) return [];
-    const pairs = Object.entries(labels).map(([key, text]) => `${key}="${text.replace(/["\\\n]/g, "\\$&")}"`);
+    const pairs = Object.entries(labels).map(([key, text]) => `${key}="${escaped(text)}"`);
     return [`${name}${pairs.length === 0 ? "" : `{${pairs.join(",")}}`} ${value}\n`];
   });
   return lines.length === 0 ? "" : `# HELP ${name} ${help}\n# TYPE ${name} gauge\n${lines.join("")}`;
+}
+
+function escaped(label: string): string {
+  return label.replace(/["\\]/g, "\\$&").replaceAll("\n", "\\n");
 }

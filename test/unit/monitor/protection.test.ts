@@ -210,3 +210,11 @@ test("a pool that its node has lost raises one finding that leads to the replica
     { id: "disks-lost", fix: expect.stringContaining("on pve2: tailmox failover pve1 100 101.") },
   ]);
 });
+
+test("a label cannot break the line of its metric", () => {
+  const view = { ...viewOf(facts, [], new Map()), time: 0, heartbeat: null, events: [], protection: null };
+  const named = { ...facts, name: 'a"b\\c\nd' };
+  expect(metricsOf(named, { ...view, verdict: { ...view.verdict, since: 0 } })).toEndWith(
+    `${String.raw`tailmox_monitor_info{node="pve1",cluster="a\"b\\c\nd"} 1`}\n`,
+  );
+});
