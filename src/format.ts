@@ -28,17 +28,17 @@ export function wrap(text: string, first: string, rest: string, width = 80): str
 const LONGEST = 4_000;
 const SHOWN = /^(?:[^\n]*\n){0,50}[^\n]*/;
 
-/** Formats rows as lines, with each column padded to its widest cell. */
+/** Formats rows as lines, with each column padded to its widest cell in a terminal. It needs Bun. */
 export function alignColumns(rows: readonly (readonly string[])[], gap = 2): string[] {
   const widths: number[] = [];
   for (const row of rows) {
     for (const [column, cell] of row.entries()) {
-      widths[column] = Math.max(widths[column] ?? 0, cell.length);
+      widths[column] = Math.max(widths[column] ?? 0, Bun.stringWidth(cell));
     }
   }
   return rows.map((row) =>
     row
-      .map((cell, column) => cell.padEnd(widths[column] ?? 0))
+      .map((cell, column) => cell + " ".repeat((widths[column] ?? 0) - Bun.stringWidth(cell)))
       .join(" ".repeat(gap))
       .trimEnd(),
   );
@@ -106,10 +106,19 @@ export function counted(count: number, noun: string): string {
   return `${count} ${noun}${count === 1 ? "" : "s"}`;
 }
 
+/** A time in the node's time zone. Not every browser has Temporal, so the dashboard must not call this. */
+export function inLocalZone(ms: number): Temporal.ZonedDateTime {
+  return Temporal.Instant.fromEpochMilliseconds(Math.floor(ms)).toZonedDateTimeISO(Temporal.Now.timeZoneId());
+}
+
+/** Such as "2026-12-28 03:00", in the node's time zone. */
+export function localTime(ms: number): string {
+  return inLocalZone(ms).toPlainDateTime().toString({ smallestUnit: "minute" }).replace("T", " ");
+}
+
 /** Such as "20261228-0300", in the node's time zone. It names restore points. */
 export function timeStamp(ms: number): string {
-  const local = new Date(ms - 60_000 * new Date(ms).getTimezoneOffset());
-  return local.toISOString().slice(0, 16).replace(/[-:]/g, "").replace("T", "-");
+  return localTime(ms).replace(/[-:]/g, "").replace(" ", "-");
 }
 
 /** Such as "pve1, pve2 and pve3". */

@@ -3,7 +3,7 @@
 import { basename, join } from "node:path/posix";
 import type { Cluster } from "../cluster/cluster.ts";
 import { UserError } from "../errors.ts";
-import { counted, lastLines, size } from "../format.ts";
+import { counted, lastLines, localTime, size } from "../format.ts";
 import type { Step } from "../host/step.ts";
 import { unix } from "../host/unix-text.ts";
 import { percentOf } from "../space/limits.ts";
@@ -14,7 +14,6 @@ import { describeUnmounted, needsOtherDisks } from "../storage/mounts.ts";
 import { isMemory, volumeOf } from "../storage/names.ts";
 import { isCloudInitName, isFileSystem, shownName } from "../storage-tools/volume-names.ts";
 import { MOUNT_WARNING } from "../versions/clone.ts";
-import { localTime } from "../versions/times.ts";
 import type { DiskVersion } from "../versions/version.ts";
 import ARCHIVE_FILES from "./archive-files.sh" with { type: "text" };
 

@@ -1,12 +1,12 @@
 /** What `tailmox restore` prints when it only lists. */
 
-import { alignColumns, size, wrap } from "../format.ts";
+import { alignColumns, inLocalZone, localTime, size, wrap } from "../format.ts";
 import { clock } from "../host/clock.ts";
 import { plain } from "../host/log.ts";
 import { isSet, parseGuestConfig } from "../pve/guests/config.ts";
 import { snapshotsIn } from "../pve/guests/snapshots.ts";
 import type { Costs } from "../versions/cost.ts";
-import { dayOf, localTime } from "../versions/times.ts";
+import { dayOf } from "../versions/times.ts";
 import type { Version, Versions } from "../versions/version.ts";
 import { circumstancesOf, whyNoPoints } from "./scheduled/eligible.ts";
 
@@ -52,9 +52,8 @@ function shortTime(ms: number): string {
 
 /** Such as "taken (UTC+01:00)". */
 function withZone(heading: string): string {
-  const minutes = -new Date(clock.now()).getTimezoneOffset();
-  const offset = new Date(60_000 * Math.abs(minutes)).toISOString().slice(11, 16);
-  return `${heading} (UTC${minutes === 0 ? "" : `${minutes < 0 ? "-" : "+"}${offset}`})`;
+  const { offset } = inLocalZone(clock.now());
+  return `${heading} (UTC${offset === "+00:00" ? "" : offset})`;
 }
 
 function formatUnknown({ unknown }: Versions): string[] {

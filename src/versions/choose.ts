@@ -3,10 +3,11 @@
 import { formatAgo } from "../ages.ts";
 import type { Cluster } from "../cluster/cluster.ts";
 import { UserError } from "../errors.ts";
+import { localTime } from "../format.ts";
 import { clock } from "../host/clock.ts";
 import { nameOf } from "../state/records/failovers.ts";
 import { readVersions, replicaName } from "./list.ts";
-import { localTime, parseTime } from "./times.ts";
+import { parseTime } from "./times.ts";
 import type { Version, Versions } from "./version.ts";
 
 const MOST_NAMED = 6;

@@ -1,20 +1,13 @@
 /** Times as the owner types and reads them. They are in the node's time zone, like Proxmox's schedules. */
 
-import { timeStamp } from "../format.ts";
+import { inLocalZone } from "../format.ts";
 import { clock } from "../host/clock.ts";
 import { unix } from "../host/unix-text.ts";
 
-/** Such as "2026-12-28 03:00". */
-export function localTime(ms: number): string {
-  return timeStamp(ms).replace(/^(\d{4})(\d\d)(\d\d)-(\d\d)/, "$1-$2-$3 $4:");
-}
-
 /** The day that "today" or "yesterday" stands for, such as "2026-12-28". */
 export function dayOf(word: "today" | "yesterday"): string {
-  const date = new Date(clock.now());
-  // A day does not always have 24 hours.
-  if (word === "yesterday") date.setDate(date.getDate() - 1);
-  return localTime(date.getTime()).slice(0, 10);
+  const today = inLocalZone(clock.now()).toPlainDate();
+  return today.subtract({ days: word === "yesterday" ? 1 : 0 }).toString();
 }
 
 /** The first and the last millisecond of the day or minute that was named. */

@@ -4,7 +4,7 @@
  */
 
 import { z } from "zod";
-import { utcTime } from "../../format.ts";
+import { localTime } from "../../format.ts";
 import { clock } from "../../host/clock.ts";
 import { rememberLast } from "../../host/remember-last.ts";
 
@@ -170,8 +170,7 @@ export function describeRuns(schedule: string): string[] {
     Number.isFinite(ms) && runs.length < 3;
     ms = nextRunMs(schedule, ms)
   ) {
-    const date = new Date(ms);
-    runs.push(`${date.toDateString().slice(0, 3)} ${utcTime(ms - 60_000 * date.getTimezoneOffset())}`);
+    runs.push(`${new Date(ms).toDateString().slice(0, 3)} ${localTime(ms)}`);
   }
   if (runs.length === 0) return [];
   const next = `The next runs of "${schedule}", in this node's time zone: ${runs.join(", ")}.`;

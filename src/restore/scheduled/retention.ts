@@ -1,6 +1,6 @@
 /** When a point is due, and which points are no longer kept. All periods are those of the node's time zone. */
 
-import { timeStamp } from "../../format.ts";
+import { inLocalZone, timeStamp } from "../../format.ts";
 import { PERIODS, type Period, type Retention } from "../../state/settings/retention.ts";
 
 const DAY_MS = 86_400_000;
@@ -30,12 +30,8 @@ function keyOf(period: Period | "last", timeMs: number): string {
   if (period === "last") return String(ms);
   if (period !== "weekly")
     return timeStamp(ms).slice(0, { hourly: 11, daily: 8, monthly: 6, yearly: 4 }[period]);
-  const date = new Date(ms);
-  return new Date(
-    date.getFullYear(),
-    date.getMonth(),
-    date.getDate() - ((date.getDay() + 6) % 7),
-  ).toDateString();
+  const { yearOfWeek, weekOfYear } = inLocalZone(ms);
+  return `${yearOfWeek}-W${weekOfYear}`;
 }
 
 export function isDue({ period }: Retention, points: readonly Timed[], nowMs: number): boolean {

@@ -1,7 +1,8 @@
 import { afterAll, beforeAll, expect, setSystemTime, test } from "bun:test";
+import { localTime } from "../../../src/format.ts";
 import { choosePoint, explainChoice } from "../../../src/versions/choose.ts";
 import { configAt } from "../../../src/versions/config-at.ts";
-import { localTime, parseTime } from "../../../src/versions/times.ts";
+import { parseTime } from "../../../src/versions/times.ts";
 import type { Version } from "../../../src/versions/version.ts";
 
 // It is a Wednesday.
