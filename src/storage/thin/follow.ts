@@ -84,7 +84,8 @@ async function clearFormerNode(
   if (side.store.lvs.some((lv) => guestOfDisk(lv.name) === guest.id && !isCloudInitName(lv.name)))
     return true;
   const points = await lastCopies(pair, side, [...source.versions, ...target.versions]);
-  if (!(await copyPoints(side, source, points, forAWhile(options)))) return false;
+  const hasFetched = await copyPoints(side, source, points, forAWhile(options));
+  if (!hasFetched) return false;
   const { versions } = await readSide(source.node, guest.id);
   const left = points.filter((one) => !isAmong(versions, one));
   await pruneVersions(
@@ -203,10 +204,13 @@ async function copyPoints(
       const isNewest = point === from.versions.findLast(({ kind }) => kind === "point");
       const purpose = isNewest ? "new point" : "old point";
       const onlyGuest = knowsData(from.store, volumes) ? from.store.onlyGuest : undefined;
-      if (
-        !(await sendVersion(from.node, to.node, point, { ...options, purpose, onlyGuest, kind: "history" }))
-      )
-        return false;
+      const isSent = await sendVersion(from.node, to.node, point, {
+        ...options,
+        purpose,
+        onlyGuest,
+        kind: "history",
+      });
+      if (!isSent) return false;
     } catch (error) {
       const lacksPlace = error instanceof UserError && ["E_COPY_ROOM", "E_COPY_STORAGE"].includes(error.code);
       // The retention may have deleted it in the meantime.

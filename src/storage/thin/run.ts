@@ -53,8 +53,19 @@ interface SyncOptions extends SendOptions {
 type Job = ReplicaId & { readonly id?: string | undefined; readonly limitMbit?: number | undefined };
 type Outcome = { readonly timeMs: number } | "busy" | "stopped";
 
-/** Returns the time of the replica's data. Only one may run for a guest and a target. Throws E_MEMBER_UNREACHED, E_NODE_MOVED or E_COPY_*. */
+/**
+ * Returns the time of the replica's data. Only one sync may run at a time for a guest and a target. Throws
+ * E_MEMBER_UNREACHED, E_NODE_MOVED or E_COPY_*.
+ */
 export async function syncOnce(cluster: Cluster, job: Job, given: SyncOptions = {}): Promise<Outcome> {
+  for (;;) {
+    const outcome = await syncPass(cluster, job, given);
+    if (outcome !== "start over") return outcome;
+  }
+}
+
+/** A pass starts over after it has changed the volumes that it had listed, or has only finished an older transfer. */
+async function syncPass(cluster: Cluster, job: Job, given: SyncOptions): Promise<Outcome | "start over"> {
   const wait = (reason: string) => {
     given.onWait?.(reason);
     return "busy" as const;
@@ -64,20 +75,29 @@ export async function syncOnce(cluster: Cluster, job: Job, given: SyncOptions = 
   if (source.node.name === target.node.name) return "stopped";
   // This also keeps the replica of an unchanged guest from counting as current.
   await assertNotMoved(source.node, target.node);
-  const reason = (await whyBusy(source.node, guest)) ?? (await whyRefused(pair));
+  const reason = (await whyBusy(source.node, guest)) ?? (await checkTarget(pair));
   if (reason) return wait(reason);
   const volumes = thinVolumes(pair);
-  if (!(await saveOwnReplica(pair))) return wait(`${guest.home} is saving its former replica`);
+
+  // This sync will delete the older ones on both nodes, so whatever exists only in those is saved first.
+  const isSourceSaved = await saveOwnReplica(pair);
+  if (!isSourceSaved) return wait(`${guest.home} is saving its former replica`);
   const irreplaceable = await findIrreplaceable(pair);
   if (!irreplaceable) await saveDiffering(pair);
   if (irreplaceable && (await isBeingSetAside(pair)))
     return wait(`${job.target} is saving its former replica`);
   if (irreplaceable) await saveReplica(pair, irreplaceable);
-  else if (hasArrivedByProxmox(pair) && (await followNames(target.node, target.store, guest)))
-    return syncOnce(cluster, job, given);
-  // Deleting points is one way in which the owner makes room there.
-  else if (target.replica?.takenOn === guest.home && (await prunePoints(pair)))
-    return syncOnce(cluster, job, given);
+
+  // Proxmox's migration may have renamed the guest's disks, and the replica has to have the same names.
+  if (!irreplaceable && hasArrivedByProxmox(pair)) {
+    const hasRenamed = await followNames(target.node, target.store, guest);
+    if (hasRenamed) return "start over";
+  }
+  // The owner may have deleted restore points to make room for this sync, so the target deletes its copies first.
+  if (!irreplaceable && target.replica?.takenOn === guest.home) {
+    const hasPruned = await prunePoints(pair);
+    if (hasPruned) return "start over";
+  }
 
   const options: SendOptions = {
     ...given,
@@ -85,6 +105,7 @@ export async function syncOnce(cluster: Cluster, job: Job, given: SyncOptions = 
     mustStop: async () =>
       (await given.mustStop?.()) || (await readOwner(target.node, guest.id)) !== guest.home,
   };
+  // The version to send is that of an interrupted transfer, or else a new one. An unchanged guest needs none.
   const begun = findBegun(source, target, volumes);
   const unchanged =
     begun || irreplaceable
@@ -96,18 +117,25 @@ export async function syncOnce(cluster: Cluster, job: Job, given: SyncOptions = 
   const version = begun ?? unchanged ?? (await takeFor(pair, job.id));
   if (typeof version === "string") return wait("Proxmox is changing the guest");
   if (!unchanged) {
-    if (given.mayBegin && !(await given.mayBegin(version))) return "stopped";
-    if (!(await fetchPoints(pair, version, options))) return "stopped";
-    if (!(await sendSync(pair, version, job.id, options))) return "stopped";
+    const mayBegin = given.mayBegin ? await given.mayBegin(version) : true;
+    if (!mayBegin) return "stopped";
+    const hasFetched = await fetchPoints(pair, version, options);
+    if (!hasFetched) return "stopped";
+    const isSent = await sendSync(pair, version, job.id, options);
+    if (!isSent) return "stopped";
   }
+
+  // A transfer can take hours. Nothing is deleted if the guest has moved, or the target has unsaved data by now.
   const after = unchanged ? pair : await readPair(cluster, job, source.store.onlyGuest !== undefined);
   if (after.guest.home !== guest.home || after.target.replica?.id !== version.id) return "stopped";
-  if (!unchanged && (await whyRefused(after))) return "stopped";
+  const refusal = unchanged ? undefined : await checkTarget(after);
+  if (refusal) return "stopped";
   // A comparison may have ended during the transfer.
   if (!irreplaceable) await saveDiffering(after);
   await prunePoints(after);
   await pruneSyncs(after, version, options);
-  if (begun) return syncOnce(cluster, job, given);
+  // A resumed transfer has brought an old version, so a current one has to follow.
+  if (begun) return "start over";
   await sendPoints(after, version, job.id, options);
   return { timeMs: version.timeMs };
 }
@@ -139,8 +167,11 @@ export function otherKind({ guest, target }: ReplicaId): UserError {
   );
 }
 
-/** Why the target takes no sync now. If a disk is left over there, this also has it compared. */
-async function whyRefused({
+/**
+ * Returns why the target takes no sync now. If it still has a disk on which the guest has run, this also starts its
+ * comparison service, which saves that disk.
+ */
+async function checkTarget({
   cluster,
   guest,
   target: { node, store, versions },

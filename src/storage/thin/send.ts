@@ -189,18 +189,27 @@ async function sendCopies(
   );
   const sender = copies.some(({ input }) => input) ? undefined : from;
   const request = { from: sender, to, guest: claim.guest ?? "", kind, leftBytes, ownMbit: limitMbit, claims };
-  const lacks = async ({ hasSlot, claimed }: Grant) => {
+  /** Deletes restore points on the target if the copies need their room. Returns what the transfer has to wait for. */
+  const prepareTarget = async ({ hasSlot, claimed }: Grant) => {
     if (!hasSlot && onQueued) return "slot";
-    if (claims.length > 0 && (await makeRoomBeside(to, needs, claim, claimed))) return undefined;
-    if (claims.length > 0 && onQueued) return "space";
-    // A command does not wait. If both do not fit, the other's receiver stops at its limit, which is not higher.
-    if (claims.length > 0 || !(await hasRoom(to, there, needs, claim))) await makeRoom(to, needs, claim);
+    // Copies that are too small to claim space do not heed the claims of other transfers either.
+    if (claims.length === 0) {
+      if (!(await hasRoom(to, there, needs, claim))) await makeRoom(to, needs, claim);
+      return undefined;
+    }
+    const hasMadeRoom = await makeRoomBeside(to, needs, claim, claimed);
+    if (hasMadeRoom) return undefined;
+    if (onQueued) return "space";
+    // A command does not wait, and takes the room that other transfers have claimed. That cannot fill the pool, because
+    // each receiver stops at its own fill limit, and the limit of a sync is not higher than that of a command.
+    await makeRoom(to, needs, claim);
     return undefined;
   };
   return withAdmission(request, async (grant) => {
-    const lack = await routinely(why, () => lacks(grant));
-    if (lack) onQueued?.(leftBytes, lack);
-    return !lack && sendAdmitted(ends, plan, grant, options, beforeLast);
+    const waitsFor = await routinely(why, () => prepareTarget(grant));
+    if (!waitsFor) return sendAdmitted(ends, plan, grant, options, beforeLast);
+    onQueued?.(leftBytes, waitsFor);
+    return false;
   });
 }
 

@@ -66,7 +66,8 @@ export async function advanceSync(cluster: Cluster, sync: InitialSync, control: 
     facts.disks.map(({ dataset }) => dataset),
   );
   if (action.kind === "send") sync.sent = union(sync.sent, [action.stream.guid]);
-  if (!(await control.commit())) return "waiting";
+  const mayGoAhead = await control.commit();
+  if (!mayGoAhead) return "waiting";
   await perform(cluster, facts, sync, action, control);
   return "advanced";
 }

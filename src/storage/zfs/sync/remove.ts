@@ -206,14 +206,16 @@ export async function discardSync(cluster: Cluster, sync: InitialSync, extent: D
   const config = await cluster.config();
   // The volumes are found by their VMID, because those of a template have other names.
   const volumes = await readVolumes(here, { guest: sync.guest, otherPools: otherPoolsOf(config, []) });
-  if (!(await dropUnlessBase(cluster, sync, here, [...volumes.keys()], prefixes))) return false;
+  const hasDropped = await dropUnlessBase(cluster, sync, here, [...volumes.keys()], prefixes);
+  if (!hasDropped) return false;
   if (extent.movedTo !== undefined && sync.sent.length > 0) {
     if (!(await cluster.isOnline(extent.movedTo))) return false;
     // An offline migration takes all snapshots along.
     const disks = datasetsIn(config, await readSetup(config, sync.guest));
     await dropSnapshots(await cluster.node(extent.movedTo), disks, prefixes);
   }
-  return !config.members.has(sync.target) || deleteSent(cluster, sync, sync.datasets);
+  if (!config.members.has(sync.target)) return true;
+  return deleteSent(cluster, sync, sync.datasets);
 }
 
 /** Deletes those of the datasets on the target that have nothing but what this sync has sent. Returns whether it is done. */
