@@ -22,12 +22,18 @@ import type { SendOptions } from "../storage/thin/send.ts";
 import { fateOf } from "../storage/thin/service/follow.ts";
 import { queuedSync } from "../storage/thin/turn.ts";
 
-/** How long a command's run waits for a task of Proxmox, or for a node that has just booted. */
+/** How long a run that a command has requested waits for a task of Proxmox, or for a node that has just booted. */
 const BUSY_MS = 120_000;
-/** A job that has had to give way for this long counts as failing, so that the owner learns why. */
+/**
+ * A job whose runs have found the guest or the target busy for this long counts as failing, so that the owner learns
+ * why.
+ */
 const PATIENCE_MS = 30 * 60_000;
 
-/** A run on schedule gives way to a pause and to other work, and then leaves its job due. */
+/**
+ * A scheduled run ends at once if the job is paused or the guest is busy. It records no attempt then, so the job stays
+ * due.
+ */
 export function runDueJob(cluster: Cluster, id = ""): Promise<void> {
   return runJob(cluster, id, false);
 }
@@ -52,7 +58,7 @@ async function runJob(cluster: Cluster, id: string, isRequested: boolean): Promi
       runs: old.runs + 1,
       ...result(old),
     }));
-  // A file that cannot be read at the moment is no reason to stop.
+  // The sync stops if its job is deleted, paused or changed, but not if the file of jobs is unreadable for a moment.
   const mustStop = async () => (await find().catch(() => job))?.target !== job.target;
   let reason = "a task of Proxmox is working on it";
   const onWait = (why: string) => {
@@ -70,7 +76,8 @@ async function runJob(cluster: Cluster, id: string, isRequested: boolean): Promi
     const state = (await readThinStates(here, job.guest))[job.target];
     const isForMove = isRequested && state?.isForMove;
     if (state?.queued) await updateThinState(here, job, () => ({ queued: undefined }));
-    // It counts for one run, because such a run may displace the version from before an unusual change.
+    // `isForMove` is cleared before the run, so that no later run inherits it. It lets a sync delete even the restore
+    // point that is kept from before an unusual change.
     if (isForMove) await updateThinState(here, job, () => ({ isForMove: undefined }));
     const attempt = async () => {
       await assertMayRun(cluster, job);

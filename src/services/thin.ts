@@ -15,7 +15,7 @@ import { poolSampler } from "../storage/thin/service/sample.ts";
 import { Scheduler } from "../storage/thin/service/scheduler.ts";
 import { PoolWatcher } from "../storage/thin/service/watch.ts";
 
-/** A command installs the service before there is anything to watch. */
+/** The service removes itself only after this long without work, because a command installs it before there is any. */
 const UNUSED_MS = 60 * 60_000;
 
 export async function serveThinPools(cluster: Cluster): Promise<void> {

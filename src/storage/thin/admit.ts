@@ -14,7 +14,10 @@ import { type SendOptions, sendVersion } from "./send.ts";
 import { readStore, type StoredVersion } from "./store.ts";
 import { assertPlanned, knowsData, planRoom, poolFor } from "./thin-space.ts";
 
-/** An initial sync has no job, and so no record. */
+/**
+ * Opens what the job's state says about the guest's recent changes, and about a sync that did not fit. An initial sync
+ * has no job, so nothing is stored for it.
+ */
 async function openRecord(pair: Pair, job: string | undefined) {
   const { guest, source, target } = pair;
   const id = { guest: guest.id, target: target.node.name };
@@ -90,14 +93,16 @@ export async function sendSync(
         needs = [...measured];
       },
     });
-    // Its turn may come hours later, when a newer snapshot is worth more.
+    // A queued sync may get its turn only hours later, and should then send a newer snapshot. Its version is therefore
+    // deleted, unless a part of it has arrived.
     if (isQueued && target.unfinished.length === 0)
       await dropUnsent(await readPair(cluster, { guest: guest.id, target: target.node.name }));
     if (isSent && waiting?.isGuarded) await markDisputed(pair, false);
     if (isSent) await write({ changes: judgement?.after ?? changes, waiting: undefined });
     return isSent;
   } catch (error) {
-    // A job also waits without a replica, which a full pool may have given up. An initial sync keeps its snapshot.
+    // An initial sync that lacks room fails, and keeps its snapshot. A job records what it lacks even if the target has
+    // no replica, because a full pool may have deleted the replica.
     const isInitial = !target.replica && job === undefined;
     if (!(error instanceof UserError && error.code === "E_COPY_ROOM") || isInitial) throw error;
     const now = await readPair(cluster, { guest: guest.id, target: target.node.name });
@@ -109,14 +114,17 @@ export async function sendSync(
       waiting: { needs, origins, isGuarded, measuredMs: clock.now() },
     });
     await markDisputed(pair, isGuarded);
-    // The snapshot would only take room here.
+    // Unless a part of the version has arrived, its snapshots would only take room on the source while the sync waits.
     if (now.target.unfinished.length === 0) await dropUnsent(now);
     if (!(error instanceof RoomError)) throw error;
     throw syncWaits(pair, error, bytesOf(needs), isGuarded ? judgement?.before.kept : undefined);
   }
 }
 
-/** The receiver has refused what was measured to fit, as with larger chunks or guests that write there. */
+/**
+ * The receiver has run out of room for a copy that was measured to fit, as when its pool has larger chunks, or its
+ * guests write meanwhile. This raises the needs above the free room, so that `assertWorthTrying` refuses the next run.
+ */
 function moreThanFitted({ target: { store } }: Pair, needs: readonly { dataset: string; bytes: number }[]) {
   const total = bytesOf(needs) || 1;
   return needs.map(({ dataset, bytes }) => {

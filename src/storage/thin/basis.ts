@@ -18,7 +18,7 @@ export interface Basis {
   readonly base?:
     | { readonly onSource: string; readonly onTarget: string; readonly identity: string }
     | undefined;
-  /** The guest has had another volume when that disk was taken, as before a restore or a migration. */
+  /** `base` is a snapshot of another volume than the one that is sent, as after a restore or a migration. */
   readonly isOfOtherDisk?: boolean;
   /** A volume of the target whose checksums are compared instead. */
   readonly similar?: string | undefined;
@@ -69,7 +69,7 @@ export function basesFor(lv: StoredLv, here: Store, there: Store): Basis[] {
     finished.length > 0
       ? finished
       : all.filter((one) => !one.isPartial && here.lvNameOf(one.volume) === template);
-  // The versions on one node share their blocks, and so their damage.
+  // The versions on the target share their blocks, so if a sync there is damaged, no version is trusted as a base.
   const isSuspect = candidates.some(({ version }) => version.kind === "sync" && isDamaged(version));
   const shared = (isSuspect ? [] : candidates).flatMap((one): Basis[] => {
     const twin = isDamaged(one.version) ? undefined : twinOf(one);

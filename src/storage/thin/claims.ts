@@ -12,7 +12,10 @@ import { partialName } from "./layout.ts";
 import { readThin, type ThinNode } from "./pools.ts";
 import { hasRoom, makeRoom, planRoom, poolFor, type RoomClaim } from "./thin-space.ts";
 
-/** `copies` has what each takes in all, including what an earlier transfer has brought. */
+/**
+ * The claims for a transfer's ticket. `copies` has the whole size of each copy, including what an earlier transfer has
+ * brought.
+ */
 export function claimsFor(there: ThinNode, copies: readonly SpaceNeed[]): SpaceClaim[] {
   const byPool = Map.groupBy(copies, ({ dataset }) => poolFor(there, dataset));
   return [...byPool].flatMap(([pool, own]) => {
@@ -25,7 +28,7 @@ export function claimsFor(there: ThinNode, copies: readonly SpaceNeed[]): SpaceC
   });
 }
 
-/** What the transfers that commands are waiting for take in a node's pool in all. If that is unknown, nothing is excused. */
+/** The bytes that the transfers of commands have claimed in a node's pool. It is 0 if the tickets cannot be read. */
 export async function claimedByCommands(node: Host, { vg, name }: LvName): Promise<number> {
   const tickets = await Board.open(node)
     .then((board) => board.others({ id: "" }))
@@ -45,7 +48,8 @@ export async function makeRoomBeside(
   claim: RoomClaim,
   others: readonly SpaceClaim[],
 ): Promise<boolean> {
-  // It is read after the claims, so that a transfer that has just ended is in one of them.
+  // The pool is read after the claims, so that a transfer that has just ended counts either as a claim or as used
+  // space.
   const thin = await readThin(node);
   if (await hasRoom(node, thin, needs, { ...claim, claimed: await stillToArrive(thin, others) })) return true;
   const beside = { ...claim, claimed: await stillToArrive(thin, others, node) };
@@ -58,8 +62,8 @@ export async function makeRoomBeside(
 }
 
 /**
- * By VG/POOL. A compressed stream does not show how much it has written, so only reading the pool's metadata on `node` tells
- * that. Without it, the result is an upper limit.
+ * The bytes that the claiming transfers have yet to write, by VG/POOL. A compressed stream does not show how much it
+ * has written, so this reads the pool's metadata on `node`. Without `node`, the result is an upper limit.
  */
 async function stillToArrive(thin: ThinNode, claims: readonly SpaceClaim[], node?: PveNode) {
   const lvs = [...thin.volumes.values()];

@@ -18,10 +18,14 @@ import { hasSkippedDisk } from "./skipped.ts";
 import { lvOf, pruneVersions, type StoredVersion } from "./store.ts";
 import { knowsData } from "./thin-space.ts";
 
-/** Call this when `newest` is complete on both nodes. The source keeps the bases of its other targets. */
+/**
+ * Deletes the syncs before `newest`, which must be complete on both nodes. The source keeps the syncs on which its
+ * other targets build.
+ */
 export async function pruneSyncs(pair: Pair, newest: StoredVersion, options: SendOptions): Promise<void> {
   const { cluster, config, guest, source, target } = pair;
-  // A failed node's changes are measured against its last sync.
+  // The source also keeps the last sync of a failed node, because that node's unreplicated changes are measured against
+  // it.
   const peers = [
     ...jobsOf(config, guest.id).map((job) => job.target),
     ...(await readOpenFailovers(cluster.here, guest.id)).map(({ fromNode }) => fromNode),
@@ -64,7 +68,10 @@ export async function pruneSyncs(pair: Pair, newest: StoredVersion, options: Sen
   });
 }
 
-/** Each replica passes this tag on to the next, until the node that it names has been cleared. */
+/**
+ * This tag names a node on which the guest has run, and which may still have its snapshots. Each replica passes it on
+ * to the next, until `clearFormerNode` has succeeded.
+ */
 const FORMER = "tmx.former=";
 
 /**
@@ -105,7 +112,10 @@ export async function dropUnsent({ guest, source, target }: Pair): Promise<void>
   );
 }
 
-/** Deletes the target's points that were deleted, but none for differing from the source's. Returns whether there were any. */
+/**
+ * Deletes the target's restore points that are no longer wanted. A point that the source merely lacks stays, because
+ * the target may have its last copy (`lastCopies`). Returns whether any were deleted.
+ */
 export async function prunePoints(pair: Pair): Promise<boolean> {
   const { source, target } = pair;
   const kept = [...source.versions, ...(await lastCopies(pair, target, source.versions))];
@@ -114,8 +124,8 @@ export async function prunePoints(pair: Pair): Promise<boolean> {
 }
 
 /**
- * A node's points that are still wanted, and are not among `others`. A full pool gives up a point or never gets it, whereas
- * the retention and the owner also delete its saved configuration.
+ * A node's restore points that are still wanted, and are not among `others`. A point is wanted while its saved
+ * configuration exists: the retention and the owner delete that too, whereas a full pool deletes only the snapshots.
  */
 async function lastCopies({ cluster, target }: Pair, { versions }: Side, others: readonly StoredVersion[]) {
   const found: StoredVersion[] = [];
@@ -147,7 +157,10 @@ export function fetchPoints(
   );
 }
 
-/** A point that the target has given up for lack of space is not sent again. `job` is undefined in an initial sync. */
+/**
+ * Sends the restore points that the target lacks, except those that it has deleted for lack of space. `job` is
+ * undefined in an initial sync.
+ */
 export async function sendPoints(
   { guest, source, target }: Pair,
   newest: StoredVersion,
@@ -168,10 +181,16 @@ export async function sendPoints(
   return isDone;
 }
 
-/** Points may go on for this long even if their guest is due again, so that they make progress on any schedule. */
+/**
+ * Restore points are sent for at least this long, even if the next sync is due, so that they make progress on any
+ * schedule.
+ */
 const POINTS_MS = 45_000;
 
-/** Points follow a sync only until its guest's next one, and the run after that goes on with them. A move takes all along. */
+/**
+ * Limits the sending of restore points to the time until the guest's next sync, after which the next run continues with
+ * them. A sync that moves the guest sends all of them.
+ */
 function forAWhile(options: SendOptions): SendOptions {
   if (options.purpose === "command") return { ...options, onQueued: undefined };
   const untilMs = clock.monotonic() + Math.max(POINTS_MS, (options.nextSyncMs ?? 0) - clock.now());
@@ -188,7 +207,10 @@ function missingPoints(from: Side, to: Side, { history }: StoredVersion): Stored
   );
 }
 
-/** The replica matters more than the points, so they neither fill a pool up to its limit, nor fail for lack of a storage. */
+/**
+ * Copies restore points, newest first. The replica matters more, so a point for which the receiver has no room or no
+ * storage is skipped, and is no error. Returns false if it was stopped or has run out of time.
+ */
 async function copyPoints(
   from: Side,
   to: Side,
@@ -213,7 +235,7 @@ async function copyPoints(
       if (!isSent) return false;
     } catch (error) {
       const lacksPlace = error instanceof UserError && ["E_COPY_ROOM", "E_COPY_STORAGE"].includes(error.code);
-      // The retention may have deleted it in the meantime.
+      // Nor is it an error if the retention has deleted the point during its transfer.
       if (!lacksPlace && isAmong((await readSide(from.node, point.guest)).versions, point)) throw error;
       console.log(`guest ${point.guest}: ${point.name} was not sent to ${to.node.name}: ${reasonOf(error)}`);
     }

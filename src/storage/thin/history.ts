@@ -16,7 +16,7 @@ import { lvOf, readStore, readVersionConfig, type Store, type StoredDisk, type S
 import { areLinked } from "./volumes.ts";
 
 interface Evidence {
-  /** That of the guest's node, if it has been read already. */
+  /** The volumes of the guest's node, if they have been read already. */
   readonly store?: Store;
   /** Other nodes that have taken the version, or have it. */
   readonly others?: readonly Reader[];
@@ -69,7 +69,8 @@ async function isContinued(
     return origin !== undefined && clock.now() - version.timeMs < LISTED_MS && hasMoved(origin, version);
   }
   if (version.takenOn !== guest.home) return true;
-  // The lists forget old tasks, so the loss of all disks needs an explanation, such as `tailmox restore`.
+  // Proxmox's lists of tasks may have forgotten a deletion. If none of the version's disks is left, the guest therefore
+  // counts as the same only if something else explains that, such as `tailmox restore`.
   if (live.some(({ tags }) => tags.includes(RESTORED_TAG))) return true;
   if (lvs.some((lv) => isSaved(lv.name) && version.origins?.includes(markOf(lv)))) return true;
   if (live.some(({ origin }) => origin !== undefined && !origin.startsWith("base-"))) return true;
@@ -83,7 +84,10 @@ async function hasMoved(node: Reader, version: ThinVersion): Promise<boolean> {
   return (await readListedTasks(node, version.guest, MOVING)).some((task) => isSince(version, task));
 }
 
-/** It tells a volume from a later one with its name. It is short, because all tags share the volume group's metadata area. */
+/**
+ * A mark tells a volume from a later one with the same name. It is short, because all tags share the volume group's
+ * metadata area.
+ */
 export function markOf({ uuid }: Pick<StoredLv, "uuid">): string {
   return Bun.SHA256.hash(uuid, "hex").slice(0, 8);
 }

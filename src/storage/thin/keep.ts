@@ -28,7 +28,7 @@ const DAY_MS = 24 * HOUR_MS;
 export interface Judgement {
   /** Whether the sync has to wait rather than displace a kept version. */
   readonly isGuarded: boolean;
-  /** The record while this sync has not arrived, and the one for afterwards. */
+  /** The record of the guest's changes to store until this sync has arrived, and the record to store afterwards. */
   readonly before: SyncChanges;
   readonly after: SyncChanges;
 }
@@ -97,7 +97,10 @@ function sumOf(recent: SyncChanges["recent"]): number {
   return recent.reduce((sum, { bytes }) => sum + bytes, 0);
 }
 
-/** A database rewrites the same blocks for every sync, so the sum of a day's syncs says little. A point tells better. */
+/**
+ * The net change of the last day. A database rewrites the same blocks for every sync, so the sum of a day's syncs
+ * overstates it, and the difference from a restore point is used instead.
+ */
 async function netBytes(
   source: Side,
   version: StoredVersion,
@@ -153,7 +156,7 @@ function findPoint({ versions }: Side, name: string | undefined): StoredVersion 
   return versions.find((one) => one.kind === "point" && one.name === name);
 }
 
-/** A full pool or a long outage may have left the guest no point there. The replica is then the best that there is. */
+/** Makes a restore point from the replica, for a target that has none to keep after a full pool or a long outage. */
 async function pointFromReplica({ cluster, guest, source, target }: Pair, replica: StoredVersion) {
   const { node, store } = target;
   const text = await readVersionConfig(node, replica);

@@ -51,13 +51,17 @@ export async function findIrreplaceable(pair: Pair): Promise<Irreplaceable | und
     (await presentHistory(home, guest, later, { store })) === replica.history ||
     (await historyOn(cluster, home, store, guest, target.node, [replica])) !== undefined;
   if (!isContinued) return { replica };
-  // The node that has taken a version also had the disks, which are saved when it returns.
+  // A replica that the guest's node has taken is an earlier state of the present disks. If the target has taken it, the
+  // target had the disks themselves, and those are saved when it returns.
   if ([home.name, target.node.name].includes(replica.takenOn)) return undefined;
   const forkMs = await findFork(pair, replica);
   return forkMs === undefined ? undefined : { replica, forkMs };
 }
 
-/** The guest has changed nodes since this replica. Returns undefined only if it is known to have taken that data along. */
+/**
+ * For a guest that has changed nodes since this replica was taken: returns the time of the older data from which it has
+ * continued, or undefined if it is known to have taken the replica's data along.
+ */
 async function findFork(
   { cluster, config, guest, source }: Pair,
   replica: StoredVersion,
@@ -94,7 +98,8 @@ export async function saveDiffering(pair: Pair): Promise<void> {
     const live = liveVolumes(guest, side.store.lvs);
     const replica = side.versions.find((one) => one.kind === "sync" && isDamaged(one));
     if (!replica || replica.disks.some((disk) => isLinked(disk, live))) continue;
-    // A comparison also marks the sync that is under way, which needs no copy of its own.
+    // verify.ts also marks a sync that was under way during its comparison. That sync is not saved if this node has
+    // saved a differing one since it was taken.
     const isCovered = (await readFailovers(cluster.here, guest.id)).some(
       ({ cause, fromNode, takenMs }) =>
         cause === "differed" && fromNode === side.node.name && takenMs >= replica.timeMs,
@@ -103,14 +108,18 @@ export async function saveDiffering(pair: Pair): Promise<void> {
   }
 }
 
-/** It needs no space, and can be repeated after an interruption, because a tag remembers the name of the record. */
+/**
+ * Turns the target's replica into saved data, by snapshots that share all of its blocks. It can be repeated after an
+ * interruption, because a tag remembers the name of the record.
+ */
 export async function saveReplica(
   { cluster: { here }, guest, target }: Pair,
   { replica, forkMs, isDiffering }: Irreplaceable,
 ): Promise<void> {
   const { node, store } = target;
   const [first] = replica.disks;
-  // A replica that has differed is saved again, with its points, if its guest is then deleted.
+  // The two reasons have different tags, so that a replica that was saved for differing is saved again, with its
+  // restore points, if its guest is then deleted.
   const mark = isDiffering ? "differed" : "saved";
   if (!first || first.lv.tags.includes(`tmx.${mark}`)) return;
   const takenMs = Number(

@@ -15,7 +15,7 @@ export const PARTIAL_PREFIX = "tmxpart_";
 export const HOLD_TAG = "tmx.hold";
 /** A version with this tag differs from its source, and either may be right. No transfer builds on it. */
 export const DAMAGED_TAG = "tmx.damaged";
-/** A point with this tag and a time gives way last until then (keep.ts). */
+/** A restore point with this tag is the last to be deleted for room, until the time in the tag (keep.ts). */
 export const KEPT_PREFIX = "tmx.keptUntilMs=";
 /** The guest's syncs are waiting for the sake of this kept point. */
 export const DISPUTED_TAG = "tmx.disputed";

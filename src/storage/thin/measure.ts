@@ -27,7 +27,7 @@ interface Wanted {
 export interface Measured extends Basis {
   /** At most this much differs from the basis. */
   readonly changedBytes: number;
-  /** What an earlier transfer has brought of that. */
+  /** The part of `changedBytes` that an interrupted transfer has already brought. */
   readonly arrivedBytes: number;
   /** Whether the data has been read, so that `refine` cannot improve the figure. */
   readonly isExact: boolean;

@@ -37,7 +37,10 @@ export async function readPair(cluster: Cluster, id: ReplicaId, isNarrow = false
   return { cluster, config, guest: { ...setupOf(setup, text, config.storages), text }, source, target };
 }
 
-/** The other guests' volumes matter only to a disk that has no replica yet, for its size, its pool and its template. */
+/**
+ * Lists only the guest's own volumes if the target has a replica of each disk. A new disk needs the whole listing, to
+ * estimate its size, choose its pool and find its template.
+ */
 export async function readSyncPair(cluster: Cluster, id: ReplicaId): Promise<Pair> {
   const pair = await readPair(cluster, id, true);
   const there = pair.target.replica?.disks.map(({ volume }) => volume) ?? [];
@@ -60,7 +63,10 @@ export function sideOf(node: PveNode, store: Store, guest: string): Side {
   };
 }
 
-/** If the guest's node has lost its pool, or the guest was moved without its disks, its versions may be all that is left. */
+/**
+ * Whether the node has all of the guest's thin disks. If it has lost its pool, or the guest was moved without its
+ * disks, the guest's versions may be all that is left.
+ */
 export function hasDisksIn({ volumes }: Store, { disks }: GuestSetup): boolean {
   return disks.every(
     ({ dataset = "" }) => !isThin(dataset) || isCloudInitName(dataset) || volumes.has(dataset),

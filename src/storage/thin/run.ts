@@ -1,15 +1,17 @@
 /**
- * One sync of a guest to one node. It derives its progress from the volumes, so it can be killed anywhere:
+ * One sync of a guest to one node. A "version" is a set of snapshots of the guest's disks at one instant: a sync or a
+ * restore point. The "replica" is a node's newest complete sync. Progress is derived from the volumes, so a run can be
+ * killed anywhere:
  *
- * 1. It saves a replica that must not be replaced (last-replica.ts).
+ * 1. It saves a replica that has data which exists nowhere else (last-replica.ts).
  * 2. It finishes the transfer that an earlier run has begun.
- * 3. It takes a version, unless the guest is unchanged (unchanged.ts), and sends it if there is room (admit.ts).
- * 4. It deletes the older syncs, and lets the target's points follow the source's (follow.ts).
+ * 3. It takes a version (take.ts), unless the guest is unchanged (unchanged.ts), and sends it if there is room
+ *    (admit.ts).
+ * 4. It deletes the older syncs, and gives the target the same restore points as the source (follow.ts).
  *
- * src/services/thin.ts starts src/services/sync.ts for a job that is due, which runs this. take.ts takes a version,
- * layout.ts says how it is stored, and src/storage-tools/lvm/transfer.ts sends each disk. In a failover or a migration,
- * promote.ts makes the guest's disks from the newest version. A routine sync lists only its guest's volumes
- * (`onlyGuest`).
+ * src/services/thin.ts starts src/services/sync.ts for a job that is due, which runs this. layout.ts says how a version
+ * is stored, and src/storage-tools/lvm/transfer.ts sends each disk. In a failover or a migration, promote.ts makes the
+ * guest's disks from the newest version. A routine sync lists only its guest's volumes (`onlyGuest`).
  */
 
 import type { Cluster } from "../../cluster/cluster.ts";
@@ -73,7 +75,8 @@ async function syncPass(cluster: Cluster, job: Job, given: SyncOptions): Promise
   const pair = await readPlacedPair(cluster, job);
   const { guest, source, target } = pair;
   if (source.node.name === target.node.name) return "stopped";
-  // This also keeps the replica of an unchanged guest from counting as current.
+  // The admission of a transfer checks this too, but an unchanged guest has no transfer. Its replica on a node that has
+  // moved to another location must not count as current either.
   await assertNotMoved(source.node, target.node);
   const reason = (await whyBusy(source.node, guest)) ?? (await checkTarget(pair));
   if (reason) return wait(reason);
@@ -130,7 +133,7 @@ async function syncPass(cluster: Cluster, job: Job, given: SyncOptions): Promise
   if (after.guest.home !== guest.home || after.target.replica?.id !== version.id) return "stopped";
   const refusal = unchanged ? undefined : await checkTarget(after);
   if (refusal) return "stopped";
-  // A comparison may have ended during the transfer.
+  // verify.ts may have found during the transfer that an older sync differs from its source.
   if (!irreplaceable) await saveDiffering(after);
   await prunePoints(after);
   await pruneSyncs(after, version, options);
@@ -140,7 +143,10 @@ async function syncPass(cluster: Cluster, job: Job, given: SyncOptions): Promise
   return { timeMs: version.timeMs };
 }
 
-/** Disks that tailmox has made or brought back have kept their names. */
+/**
+ * Whether Proxmox may have migrated the guest since the last sync. Disks with a tag of tailmox come from a failover, a
+ * restore or a migration of its own, which keep their names.
+ */
 function hasArrivedByProxmox({ guest, source, target }: Pair): boolean {
   const tags = liveVolumes(guest, source.store.lvs).flatMap((lv) => lv.tags);
   return target.replica?.takenOn !== guest.home && !tags.some((tag) => tag.startsWith("tmx."));
@@ -178,7 +184,7 @@ async function checkTarget({
 }: Pair): Promise<string | undefined> {
   if ((await readOwner(node, guest.id)) !== guest.home)
     return `${node.name} does not regard ${guest.home} as the guest's node`;
-  // The guest has run on these, and their versions are needed to find out what it has written.
+  // The guest has run on these disks of the target. The versions there are needed to find out what it has written.
   const used = store.lvs.filter(
     (lv) =>
       guest.disks.some(({ dataset }) => dataset === lv.name) &&
@@ -192,13 +198,19 @@ async function checkTarget({
   return isUnsaved ? `${node.name} has data of the guest that has not been saved yet` : undefined;
 }
 
-/** A killed migration leaves disks on its target without an outage, so nothing else would start this. */
+/**
+ * Starts the target's comparison, unless a migration or a failover is dealing with the disks. An outage would start it
+ * anyway, but a killed migration leaves disks on its target without an outage.
+ */
 async function compareLeftOver({ here }: Cluster, node: PveNode, guest: string): Promise<void> {
   if ((await isBeingHandedOver(here, guest)) || (await readOpenFailovers(here, guest)).length > 0) return;
   await startComparison(node);
 }
 
-/** A guest may have been moved to its replica, and have been given other disks there. Returns false if that has to wait. */
+/**
+ * Saves a replica that the guest's own node still has from before the guest moved there, if the guest runs on other
+ * data. Returns false if the sync has to wait while that node's comparison saves it.
+ */
 async function saveOwnReplica(pair: Pair): Promise<boolean> {
   const { guest, source, target } = pair;
   const { replica } = source;
@@ -210,7 +222,10 @@ async function saveOwnReplica(pair: Pair): Promise<boolean> {
   return true;
 }
 
-/** The target does that itself if it has seen the guest being deleted. */
+/**
+ * Whether the target has seen the guest being deleted or replaced, in which case its comparison service saves the
+ * replica.
+ */
 async function isBeingSetAside({ guest, target }: Pair): Promise<boolean> {
   return (await target.node.list(GUEST_COPIES)).some(
     (name) => name.startsWith(`${guest.id}.`) && name.endsWith(".former"),
@@ -239,7 +254,7 @@ function findBegun(source: Side, target: Side, volumes: readonly string[]): Stor
   return unsent && isAmong(target.unfinished, unsent) ? unsent : undefined;
 }
 
-/** Takes a new version in the place of any that has not reached the target. */
+/** Takes a new version, and then deletes the earlier versions that have never reached the target. */
 export async function takeFor(pair: Pair, job: string | undefined): ReturnType<typeof takeVersion> {
   const { cluster, guest, target } = pair;
   const version = await takeVersion(cluster, guest, thinVolumes(pair), {

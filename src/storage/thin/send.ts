@@ -39,15 +39,15 @@ import {
 import { hasRoom, makeRoom, poolFor } from "./thin-space.ts";
 
 export interface SendOptions {
-  /** The guest's own rate. */
+  /** The rate limit of the guest's job. */
   readonly limitMbit?: number | undefined;
-  /** Its place among the node's transfers. The default is "command". */
+  /** The transfer's priority on the sender's uplink. The default is "command". */
   readonly kind?: TransferKind;
-  /** With this, a transfer that would have to wait for another one ends as if it had been stopped. */
+  /** If this is given, a transfer that gets no slot or no space calls it, and ends as if it had been stopped. */
   readonly onQueued?: ((bytes: number, waitsFor: "slot" | "space") => void) | undefined;
-  /** When the guest is due again, by which its restore points have to make way. */
+  /** When the guest's next sync is due. The sending of restore points ends by then. */
   readonly nextSyncMs?: number | undefined;
-  /** The stream is compressed, so less may be left than that. */
+  /** `leftBytes` is an upper limit, because `sentBytes` counts the compressed stream. */
   onProgress?(sentBytes: number, leftBytes: number): void;
   /** This is asked regularly, and before a copy gets its final name. A transfer that is stopped resumes with the next call. */
   mustStop?(): Promise<boolean>;
@@ -55,7 +55,7 @@ export interface SendOptions {
   isOverdue?(): boolean;
   /** It decides how full the target's pool may get, and what gives way there. The default is "sync". */
   readonly purpose?: Purpose;
-  /** The same, for a purpose that depends on how much has changed. */
+  /** Replaces `purpose` where that depends on how much has changed. */
   purposeFor?(changedBytes: number): Promise<Purpose>;
   /** Only this guest's volumes are listed, which is enough if the target has a version of each disk. */
   readonly onlyGuest?: string | undefined;
@@ -115,7 +115,8 @@ export async function sendVolume(
       fix: "run the same command again",
     });
   const disk = disksIn(here).find((one) => one.lv === lv);
-  // Saved data that has been live again in between has another name.
+  // The identity includes the name, because saved data that was made live and then saved again may have changed. It
+  // then has the same UUID, but another name.
   const identity = disk ? identityOf(disk) : `tmx.copy.id=${lv.uuid}:${basename(name)}`;
   if (!lv.tags.includes(identity)) await tagLv(from, lvOf(lv), { add: [identity] });
   const tags = disk ? [] : lv.tags.filter((tag) => !tag.startsWith("tmx.copy."));
@@ -149,9 +150,10 @@ async function measure(ends: Ends, wanted: readonly Copy[], options: SendOptions
   const needsOf = () => copies.map((one) => ({ dataset: one.name, bytes: bytesToSend(one) }));
   const guest = vmidIn(wanted[0]?.name ?? "");
   const given = options.purpose ?? "sync";
-  // A sync must not wait as an unusual one on an estimate, which is the whole disk if its base is lost.
+  // The first estimate is the whole disk if the base is lost, and must not make a sync wait as an unusual change. So
+  // the data is measured exactly unless the estimate fits even under the stricter limit for such a change.
   const fits = await hasRoom(to, there, needsOf(), { purpose: options.purposeFor ? "unusual sync" : given });
-  // A point is not worth reading its data twice.
+  // Measuring exactly reads the data once more, which a restore point is not worth.
   if (!fits && given !== "old point" && given !== "new point") {
     const rough = copies;
     copies = [];
@@ -257,7 +259,7 @@ async function transfer(
   const { vg, pool } = there.placeOf(final);
   const name = there.lvNameOf(partialName(final));
   const earlier = there.volumes.get(partialName(final));
-  // A transfer that resumes does not look at what lies before its checkpoint.
+  // A damaged partial copy is deleted, because a transfer that resumes does not check the data before its checkpoint.
   if (earlier?.tags.includes(DAMAGED_TAG)) await removeLvs(to, [earlier]);
   if (abandoned && !earlier) await renameLv(to, abandoned, name);
   const source = { ...lvOf(lv), identity };
@@ -276,7 +278,8 @@ async function transfer(
       through,
     });
   } catch (error) {
-    // The copy may not exist, and the watch over the pool removes one that stays.
+    // A partial copy that has not fitted is deleted. That may fail, for example because it was never created, and
+    // service/watch.ts deletes any that is left before the pool fills.
     if (error instanceof UserError && error.code === "E_COPY_ROOM")
       await removeLvs(to, [{ vg, name }]).catch(() => undefined);
     throw error;
@@ -286,7 +289,10 @@ async function transfer(
 const CHECK_MS = 10_000;
 /** A sender that finds no changes still sends a sign of life several times a minute. */
 const STALL_MS = 30 * 60_000;
-/** A receiver takes nothing while it reads back a range that it has cleared, which may be most of the volume. */
+/**
+ * A receiver accepts no data while it reads back a range that it has cleared, which may be most of the volume. The time
+ * after which a transfer counts as stalled allows for reading the volume at this speed.
+ */
 const CLEARED_BYTES_PER_MS = 200e3;
 
 /** Returns false if `mustStop` has ended the work. */

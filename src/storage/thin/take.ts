@@ -56,7 +56,8 @@ export function takeVersion(
     if (await whyBusy(home, guest)) return "busy";
     const store = await readStore(home, guest.id);
     const target = "target" in purpose ? purpose.target.name : undefined;
-    // A point, or a sync for another target, may be being taken at this moment.
+    // Only the unfinished versions with this purpose are leftovers. Another process may be taking a restore point, or a
+    // sync for another target, at this moment.
     await pruneVersions(
       home,
       unfinishedIn(store.lvs, guest.id).filter((one) => one.takenOn === home.name && one.takenFor === target),
@@ -75,7 +76,8 @@ export function takeVersion(
       if (!origin) throw noVolume(guest, home.name, volume);
       const slot = volumesOf(guest).find(({ volid }) => datasetIn(storages, volid) === volume)?.slot;
       const final = versionName(volume, name);
-      // The first disk keeps the version invisible until the guest is known to have stood still.
+      // The first disk gets a partial name, so that the version counts as unfinished until `whileQuiesced` has
+      // confirmed that the guest stood still for all snapshots.
       const first = index === 0 ? partialName(final) : final;
       return {
         origin,
@@ -97,7 +99,7 @@ export function takeVersion(
       for (const one of snapshots.slice(0, 1))
         await renameLv(home, { vg: one.origin.vg, name: one.name }, store.lvNameOf(one.final));
     } catch (error) {
-      // The next attempt repeats this.
+      // If this clean-up fails too, the next attempt deletes the unfinished version.
       await find(unfinishedIn)
         .then((left) => deleteVersion(home, ...left))
         .catch(() => undefined);
@@ -107,7 +109,10 @@ export function takeVersion(
   });
 }
 
-/** A nearly full pool never forbids the sync that would let its old base go. */
+/**
+ * The purpose decides how full the source's pool may be. A sync that replaces an older base may be taken in a nearly
+ * full pool, because deleting that base frees space.
+ */
 function purposeOf({ lvs }: Store, { id }: GuestSetup, purpose: Purpose) {
   if ("point" in purpose) return "new point";
   return purpose.known.length === 0 ? "replica" : basePurpose(lvs, id, purpose.target.name);
@@ -121,8 +126,8 @@ export function basePurpose(lvs: Store["lvs"], guest: string, target: string) {
 const TASKS = [...DISK_TASKS, "qmmove", "move_volume", "resize", "(qm|vz)(start|shutdown|reboot|snapshot)"];
 
 /**
- * Why no version can be taken now. A hibernated VM has a lock, and so has a guest during the last sync of `migrate`.
- * Throws E_COPY_GUEST for a lock that no wait would end.
+ * Why no version can be taken now. The lock of a hibernated VM is no obstacle, nor is the lock that `migrate` holds
+ * during its last sync. Throws E_COPY_GUEST for a lock that no wait would end.
  */
 export async function whyBusy(home: Reader, guest: GuestSetup): Promise<string | undefined> {
   const { id, settings, title } = guest;
@@ -149,7 +154,7 @@ async function newLabel(
   const own = versionsIn(store.lvs, guest.id);
   const sync = "target" in purpose ? purpose : undefined;
   let history = await presentHistory(home, guest, own, { store });
-  // A guest that Proxmox has migrated to this node has left its versions behind.
+  // A guest that Proxmox has migrated to this node has no versions here, so its history is looked up in its replicas.
   const replicas = sync ? [sync] : history === undefined ? await readReplicas(cluster, guest.id) : [];
   for (const { target, known } of replicas)
     history ??= await historyOn(cluster, home, store, guest, target, known);

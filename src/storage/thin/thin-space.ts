@@ -121,7 +121,7 @@ export async function planRoom(
 export function assertPlanned(node: string, plans: readonly RoomPlan[]): void {
   for (const plan of plans) {
     const { decision, pool } = plan;
-    // Deleting is how a pool that is merely full gets well again.
+    // A pool that is not healthy is refused, unless it is merely full and deleting restore points would cure that.
     const isSick = pool.health !== "ok" && (pool.health !== "full" || decision.verdict !== "free");
     if (isSick || decision.verdict === "wait")
       throw noRoom(node, plan, decision.verdict === "wait" ? decision.shortage : undefined);

@@ -6,11 +6,11 @@ import type { ReplicaId } from "../../pve/replication/jobs.ts";
 import type { QueuedSync } from "../../pve/replication/thin-state.ts";
 import { wouldGetSlot } from "../admission/admission.ts";
 
-/** Only measuring again tells whether there is room by now, and that takes a snapshot. */
+/** A sync that lacks space waits at least this long, because each new attempt takes a snapshot to measure its size. */
 const SPACE_MS = 5 * 60_000;
 
 export function queuedSync(guest: string, bytes: number, waitsFor: "slot" | "space"): QueuedSync {
-  // Two that have each seen the other's claim must not try again at the same moment.
+  // The delay varies, so that two syncs that have given way to each other's claims do not try again at the same moment.
   const ms = waitsFor === "space" ? SPACE_MS + (Bun.hash.crc32(`${guest} ${clock.now()}`) % SPACE_MS) : 0;
   return { bytes, notBeforeMs: clock.now() + ms };
 }

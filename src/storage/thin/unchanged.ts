@@ -1,4 +1,7 @@
-/** A guest that has written nothing needs no snapshot, which spares it the freeze, and both pools a step of their counters. */
+/**
+ * A guest that has written nothing needs no snapshot. That spares it the freeze, and both pools one of their limited
+ * number of snapshots (src/storage-tools/lvm/counters.ts).
+ */
 
 import { clock } from "../../host/clock.ts";
 import { mayBeLeftStill } from "../../pve/guests/quiesce.ts";
@@ -34,7 +37,8 @@ export async function confirmUnchanged(
   // A guest that we have left frozen writes nothing either, and taking a version thaws it.
   const isRunning = disks.some(({ live }) => live.isOpen);
   if (isRunning && (!mayBeRunning || (await mayBeLeftStill(source.node, guest.id)))) return undefined;
-  // The question fails if Proxmox removes the disk meanwhile. Taking a version then gives way to that task.
+  // `wasWritten` fails if Proxmox removes the disk meanwhile. The disk then counts as changed, and `takeVersion` finds
+  // the guest busy with that task.
   for (const { live, lv } of disks.toSorted((a, b) => b.live.sizeBytes - a.live.sizeBytes))
     if (await wasWritten(source.node, live, lvOf(lv)).catch(() => true)) return undefined;
   for (const [{ node }, version] of [
