@@ -1,6 +1,7 @@
 /**
- * Copies a sealed volume to another pool. The unfinished copy records in its tags what it is a copy of, what it builds
- * on, and up to which byte it is safely on the disk. Calling `transferLv` again therefore resumes from any interruption.
+ * Copies a sealed volume, which is one that is read-only and inactive, to another pool. The unfinished copy records in
+ * its tags what it is a copy of (OF), what it builds on (ON), and up to which byte it is safely on the disk (AT).
+ * Calling `transferLv` again therefore resumes from any interruption.
  */
 
 import { UserError } from "../../errors.ts";
@@ -14,7 +15,7 @@ import { THIN_BLOCKS, thinFailure } from "./programs.ts";
 interface Transfer {
   readonly from: Host;
   readonly to: Host;
-  /** A sealed volume, with the one of its tags that identifies its contents on every node. */
+  /** A sealed volume. `identity` is the tag that identifies its contents on every node. */
   readonly source: LvName & { readonly identity: string };
   readonly pool: LvName;
   /** The VMID after which all volumes of this transfer are named, if that is known. */
@@ -40,7 +41,10 @@ interface Transfer {
 
 const PROGRESS = "tmx.copy.";
 const [OF, ON, AT] = [`${PROGRESS}of=`, `${PROGRESS}on=`, `${PROGRESS}at=`];
-/** A copy builds on the identity of a base, on an empty volume, or on unknown contents. */
+/**
+ * The tag ON has the identity of a base, or one of these. With EMPTY all data is sent, and with UNKNOWN the two nodes
+ * compare checksums to find what differs.
+ */
 const [EMPTY, UNKNOWN] = ["empty", "unknown"];
 
 /** Leaves a complete and sealed copy, which the caller renames. After a failure the unfinished copy stays. */
@@ -85,13 +89,16 @@ function chooseStart(
   const origin = base
     ? identified(to, there, { vg: pool.vg, name: base.onTarget }, base.identity)
     : findLv(there.lvs, { vg: pool.vg, name: similar ?? "" });
-  // A volume that is shrunk keeps the data beyond its end (docs/dev/facts/lvm-thin.md#silently-wrong-copies).
+  // A larger volume cannot be the origin, because shrinking it would keep the data beyond its new end
+  // (docs/dev/facts/lvm-thin.md#silently-wrong-copies).
   if (origin?.pool !== pool.name || origin.sizeBytes > lv.sizeBytes) return { on: EMPTY };
   const hasDelta = base && old?.pool === lv.pool && old.sizeBytes === origin.sizeBytes;
   return { on: hasDelta ? base.identity : UNKNOWN, origin };
 }
 
-/** Makes the writable copy, unless an earlier one is of use. */
+/**
+ * Creates the writable copy, or reuses an unfinished one. Returns what it builds on, and the byte at which to continue.
+ */
 async function prepareCopy(transfer: Transfer, { sizeBytes }: Lv, start: Start, there: ThinListing) {
   const { to, source, pool, name } = transfer;
   const copy = { vg: pool.vg, name };
@@ -107,11 +114,12 @@ async function prepareCopy(transfer: Transfer, { sizeBytes }: Lv, start: Start, 
   if (earlier && !earlier.isReadOnly && earlier.pool === pool.name && earlier.sizeBytes === sizeBytes) {
     const isSame = tagValue(earlier, OF) === source.identity;
     const offset = isSame ? Number(tagValue(earlier, AT) ?? 0) : 0;
-    // Without zeroing, a power failure can leave other volumes' old data in the chunks after the checkpoint.
+    // Only a pool that zeroes new chunks can simply resume. In any other, a power failure can leave other volumes' old
+    // data in the chunks after the checkpoint, so the rest is compared by checksums.
     if (isSame && tagValue(earlier, ON) === start.on && findLv(there.pools, pool)?.isZeroing)
       return { on: start.on, offset };
     if (isSame || start.on === EMPTY || start.on === UNKNOWN) {
-      // This fails while an earlier receiver still writes.
+      // Deactivating the copy fails while an earlier receiver still writes to it, so two receivers never share it.
       await setLvActive(to, copy, false);
       await tagLv(to, copy, { remove: earlier.tags, add: [...tagsFor(UNKNOWN), AT + offset] });
       return { on: UNKNOWN, offset };
@@ -196,7 +204,10 @@ export async function wasWritten(host: Host, disk: LvName, snapshot: LvName): Pr
   return (await ask(host, ["written", lvPath(disk), lvPath(snapshot)])) !== "no";
 }
 
-/** These count as changes, because they activate volumes and reserve a snapshot of the metadata. */
+/**
+ * Even a question to scripts/volumes.pl is a change, because it activates volumes and reserves a snapshot of the
+ * metadata.
+ */
 function ask(host: Host, args: Argv, signal?: AbortSignal): Promise<string> {
   const { argv, failure } = end(host, args, signal);
   const what = `read ${args.filter((arg) => arg.includes("/")).join(" and ")}`;

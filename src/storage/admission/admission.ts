@@ -1,6 +1,10 @@
 /**
- * The one way in which tailmox's data gets onto a link. A transfer posts its ticket before it reads those of the others,
- * so of two that begin at once, at least one sees the other. While it runs, it renews the ticket and follows its share.
+ * Every transfer of a guest's data goes through `withAdmission`, which shares the sender's uplink and the target's
+ * space.
+ *
+ * A transfer announces itself with a ticket (board.ts), and decide.ts derives its slot and its rate from all tickets.
+ * It posts its own ticket before it reads the rest, so of two transfers that begin at once, at least one sees both
+ * tickets. While it runs, it renews the ticket and adjusts its rate.
  */
 
 import { assertNotMoved } from "../../cluster/sites/moved.ts";
@@ -53,7 +57,7 @@ export async function withAdmission<T>(request: Request, work: (grant: Grant) =>
       from && new Share(from, await Board.open(from), ticket, await readLinkSettings(from, to.name));
     if (share) await keepPosted(share.board, () => share.renew());
     const isFree = (await share?.look()) ?? true;
-    // Nothing waits for these to end, because /etc/pve may hang.
+    // The transfer's end does not wait for these two loops, because `reread` reads /etc/pve, which may hang.
     for (const stop of share
       ? [repeat(LOOK_MS, () => share.look()), repeat(RENEW_MS, () => share.reread())]
       : [])
@@ -81,7 +85,10 @@ export async function wouldGetSlot(
   );
 }
 
-/** A transfer that uses less than this of its rate offers the rest to the others, but keeps room to speed up again. */
+/**
+ * A transfer that uses less than BUSY_SHARE of its rate leaves the rest to other transfers. So that it can speed up
+ * again, it keeps HEADROOM times what it has used, and at least LEAST_SHARE of the link.
+ */
 const [BUSY_SHARE, HEADROOM, LEAST_SHARE] = [0.7, 1.5, 0.05];
 
 /** One transfer's part of its sender's uplink. */
@@ -89,7 +96,7 @@ class Share {
   private mbit: number | undefined;
   private link: Link | undefined;
   private sentBytes = 0;
-  /** The others make room only when they next look. */
+  /** A new transfer does not send before this time, because the running ones slow down only at their next `look`. */
   private notBeforeMs: number | undefined;
   private period = { atMs: clock.monotonic(), sentBytes: 0, lowestMbit: Infinity };
 
@@ -118,7 +125,7 @@ class Share {
     this.settings = await readLinkSettings(this.from, this.ticket.to);
   }
 
-  /** The ticket with what has happened since the last call. */
+  /** Updates the ticket with the bytes that are left, and with the rate that was needed since the last call. */
   renew(): Ticket {
     const { period, sentBytes, ticket, link } = this;
     const bytes = sentBytes - period.sentBytes;
@@ -145,7 +152,10 @@ class Share {
   }
 }
 
-/** Never runs `work` twice at once. After a failure, what it last found stays in force. The result ends the repetition. */
+/**
+ * Runs `work` every `ms`, but never twice at once. A failure is ignored, so the previous result stays in force. Returns
+ * a function that ends the repetition.
+ */
 function repeat(ms: number, work: () => Promise<unknown>): () => Promise<unknown> {
   let running: Promise<unknown> | undefined;
   const stop = clock.every(ms, () => {

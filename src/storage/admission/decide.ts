@@ -12,9 +12,11 @@ export interface Demand {
   readonly to: string;
   readonly kind: TransferKind;
   readonly leftBytes: number;
-  /** The guest's own rate. */
+  /** The rate limit of the guest's job. */
   readonly ownMbit?: number | undefined;
-  /** It has lately left much of its share unused, as while it compares checksums, and needs only this. */
+  /**
+   * The rate that is enough for a transfer that has lately left much of its share unused, as while it compares checksums.
+   */
   readonly needsMbit?: number | undefined;
 }
 
@@ -31,19 +33,20 @@ export interface Link {
 export const ASSUMED_MBIT = 10;
 /** A transfer that would take no longer than this on its own is small. */
 export const SMALL_MS = 15_000;
-/** Transfers are alike if neither has more than this many times as much left as the other. */
+/** Two transfers are alike if the bytes that they have left differ by at most this factor. */
 const ALIKE = 4;
 
 /**
- * Whether a transfer may begin. It waits only for one of its own kind that is alike, which therefore ends soon in
- * comparison. That bounds the number of streams without ever having to break one off.
+ * Whether a transfer may begin. It waits only for a transfer of the same kind to the same node that is alike in size,
+ * so the wait is short compared with its own duration. Restore points wait for each other whatever their sizes. That
+ * bounds the number of streams without ever having to break one off.
  */
 export function hasSlot(own: Demand, others: readonly Demand[], link: Link): boolean {
   if (own.kind === "command" || isSmall(own, link)) return true;
   return !others.some((one) => {
     if (one.guest === own.guest || one.to !== own.to || one.kind !== own.kind) return false;
     if (isSmall(one, link)) return false;
-    // Waiting for one that cannot fill the link would waste it.
+    // Waiting for a transfer with a lower rate limit would leave a part of the link unused.
     if ((one.ownMbit ?? Infinity) < (own.ownMbit ?? Infinity)) return false;
     const ratio = one.leftBytes / own.leftBytes;
     return own.kind === "history" || (ratio <= ALIKE && ratio >= 1 / ALIKE);
@@ -55,7 +58,7 @@ function isSmall({ leftBytes, ownMbit }: Demand, { limitMbit, linkMbit }: Link):
   return leftBytes <= 125 * mbit * SMALL_MS;
 }
 
-/** Each transfer weighs this many times as much as the next in the order, and history weighs least of all. */
+/** Each transfer gets this many times the rate of the next in `byOrder`. Restore points get only LEAST_WEIGHT. */
 const STEP = 4;
 /** No stream is paused, because its receiver would take that for a dead link. */
 const LEAST_WEIGHT = 1 / 64;
@@ -66,13 +69,17 @@ const BESIDE_PROXMOX = 0.1;
 export function rateOf(own: Demand, others: readonly Demand[], link: Link): number | undefined {
   const total = totalOf([own, ...others], link);
   if (total !== undefined) return shareOf(own, others, total);
-  // Without a limit the first in the order is never slowed down, and the others on its link make room for it.
+  // Without a limit, the first transfer in `byOrder` is never slowed down. Later transfers to the same node keep to
+  // their share of the link, which leaves it the rest.
   const rivals = others.filter(({ to }) => to === own.to);
   if (link.linkMbit === undefined || rivals.every((one) => byOrder(own, one) < 0)) return own.ownMbit;
   return shareOf(own, rivals, link.linkMbit);
 }
 
-/** Without traffic shaping, the guests' own rates are what leaves room for corosync, so they must not add up. */
+/**
+ * The rate that all of a node's transfers share. If the node has no limit but every job has one, that is the highest of
+ * the jobs' limits. Without traffic shaping, those are what leaves room for corosync, so they must not add up.
+ */
 function totalOf(all: readonly Demand[], { limitMbit, proxmoxMbit }: Link): number | undefined {
   if (limitMbit !== undefined) return Math.max(limitMbit - proxmoxMbit, BESIDE_PROXMOX * limitMbit);
   const highest = Math.max(...all.map(({ ownMbit = Infinity }) => ownMbit));
@@ -97,7 +104,7 @@ function shareOf(own: Demand, others: readonly Demand[], totalMbit: number): num
   return leftMbit;
 }
 
-/** Within a kind, the one that is nearest to its end comes first. */
+/** Orders transfers by kind, and within a kind by the fewest bytes left. */
 function byOrder(a: Demand, b: Demand): number {
   const rank = ({ kind }: Demand) => TRANSFER_KINDS.indexOf(kind);
   return rank(a) - rank(b) || a.leftBytes - b.leftBytes || (a.id < b.id ? -1 : 1);
@@ -115,7 +122,10 @@ export function isNegligible(bytes: number, poolBytes: number): boolean {
   return bytes <= NEGLIGIBLE_SHARE * poolBytes;
 }
 
-/** The transfers whose space is not free for this one. A point takes only what no other transfer needs, and holds up none. */
+/**
+ * The transfers whose claims `own` has to respect. A restore point respects all claims on its target, whereas its own
+ * claim counts only for other restore points.
+ */
 export function spaceRivals<T extends Demand>(own: Demand, others: readonly T[]): T[] {
   return others.filter(
     ({ guest, to, kind }) =>

@@ -17,7 +17,7 @@ import { limitAt, limitsByMinute, type TransferLimit } from "../../state/setting
 import { reliableRate, USABLE_SHARE } from "../../state/uplinks.ts";
 import { ASSUMED_MBIT, type Link } from "./decide.ts";
 
-/** Throws E_STATE_FILE, unless it peeks. */
+/** The node's own limit, or else the cluster's. Throws E_STATE_FILE for a damaged setting, unless `how` is "peek". */
 export function transferLimitOf(
   settings: Settings,
   node: string,
@@ -39,7 +39,10 @@ export async function needsRate(cluster: Cluster, settings: Settings): Promise<b
   return ![...nodes].every((node) => isAlwaysLimited(settings, node));
 }
 
-/** The part that comes from /etc/pve, which may hang, and seldom changes. */
+/**
+ * The facts about a link that come from /etc/pve. They are read less often, because they seldom change and /etc/pve may
+ * hang.
+ */
 export interface LinkSettings {
   readonly limit: TransferLimit;
   readonly linkMbit: number | undefined;

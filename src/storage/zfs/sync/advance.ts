@@ -145,7 +145,10 @@ async function perform(
   }
 }
 
-/** Restore points give way to a stream. Returns what the target has then, by which `send` decides whether it fits. */
+/**
+ * Deletes restore points on the target if the streams need their room. Returns the target's datasets as they are
+ * afterwards, by which `send` decides whether the stream fits.
+ */
 async function withRoom(
   cluster: Cluster,
   { target, onTarget }: ZfsReplica,
@@ -187,7 +190,8 @@ function send(
       sync.leftBytes = bytes + laterBytes;
       sync.totalBytes = Math.max(sync.totalBytes, sync.leftBytes);
       assertCapacity(target.name, onTarget, [{ dataset, bytes }]);
-      // A link that fails often, but carries something each time, is retried without delay.
+      // A new resume token shows that the last attempt has made progress. Its failure is then forgotten, so that a link
+      // that fails often but carries something each time is retried without delay.
       if (lastTokens.get(sync) !== partial?.token) sync.trouble = undefined;
       lastTokens.set(sync, partial?.token);
       return true;

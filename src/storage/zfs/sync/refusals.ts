@@ -85,7 +85,10 @@ export function assertNoLeftovers({ guest, target, disks, onTarget }: ZfsReplica
 const JUST_DELETED =
   "a guest with this VMID has just been deleted, wait a minute while tailmox saves its replica";
 
-/** tailmox has yet to deal with a volume that has a barrier. One that is renamed by hand could not be restored. */
+/**
+ * A held barrier snapshot means that tailmox has yet to save or release the volume. The owner must then wait, because a
+ * volume that is renamed by hand could not be restored.
+ */
 function waitAdvice(target: string, volumes: readonly Dataset[]): string | undefined {
   if (!volumes.some(({ snapshots }) => snapshots.some(isHeldBarrier))) return undefined;
   return `wait while tailmox saves that data, and do not rename it. If that takes more than a minute, tailmox doctor shows what the hold on ${target} is waiting for`;

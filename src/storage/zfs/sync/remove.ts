@@ -50,8 +50,8 @@ export async function planReplicaRemoval(
 }
 
 /**
- * Separates the replicas on the target, which may be deleted, from datasets that may have data of their own. The plan has
- * said that those in `spared` stay.
+ * Separates the replicas on the target, which may be deleted, from datasets that may have data of their own. The
+ * datasets in `spared` are never deleted, because the plan has told the owner that they stay.
  */
 async function classify(
   { homes }: ClusterConfig,
@@ -155,9 +155,9 @@ async function deleteReplicas(
 }
 
 /**
- * If the guest has moved to the target before its job had a snapshot, the sync's is the only one that both nodes have.
- * The comparison and the reversed job need it, so it gets a name under which that job deletes it later. Returns false while
- * the guest's node is offline.
+ * Deletes the snapshots with these prefixes, except a base that is still needed. If the guest has moved to the target
+ * before its job had a snapshot, only the initial sync's snapshot is on both nodes. The comparison and the reversed job
+ * need it, so it gets a name under which that job deletes it later. Returns false while the guest's node is offline.
  */
 async function dropUnlessBase(
   cluster: Cluster,
@@ -190,7 +190,10 @@ async function dropUnlessBase(
   return true;
 }
 
-/** A replica holds the base of data that is saved on another node, which has that base too. A barrier still refuses. */
+/**
+ * A replica's snapshot may be held as the base of data that is saved on another node. That hold is released, because
+ * that node has the base too. With a held barrier nothing is released, so ZFS refuses to destroy the replica.
+ */
 async function destroyReplica(target: PveNode, { name, snapshots }: Dataset): Promise<void> {
   if (!snapshots.some(isHeldBarrier)) await target.zfs.releaseHeld(name, snapshots);
   await target.zfs.destroy(name);

@@ -37,7 +37,10 @@ export function streamsOf(facts: ZfsReplica, disk: Disk): Stream[] {
   );
 }
 
-/** It gets no hold, which would keep Proxmox from freeing the disk. The sync recovers from the loss of any snapshot. */
+/**
+ * The snapshot gets no hold, which would keep Proxmox from freeing the disk. The sync recovers from the loss of any
+ * snapshot.
+ */
 export async function takeSnapshot({ source, target }: ZfsReplica, { dataset }: Disk): Promise<void> {
   await source.zfs.snapshot(`${dataset}@${initialSyncPrefix(target.name)}${clock.now()}__`);
 }
@@ -125,7 +128,10 @@ export async function renameToBase(
   await node.zfs.rename(`${name}@${snapshot.name}`, `${name}@${base}`);
 }
 
-/** A snapshot outlives its destruction while it has a clone, such as saved changes. It then has to lose its name. */
+/**
+ * Destroys a snapshot. ZFS defers that while the snapshot has a clone, such as saved changes, so it is then renamed to
+ * `otherName`, under which the job does not look for it.
+ */
 async function retire({ zfs }: PveNode, dataset: string, name: string, otherName: string): Promise<void> {
   await zfs.destroySnapshots(dataset, [name]);
   if ((await zfs.datasets([dataset])).get(dataset)?.snapshots.some((one) => one.name === name))
