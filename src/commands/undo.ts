@@ -18,10 +18,9 @@ export const undoCommand = defineCommand({
   },
   help: `Removes the entries in /etc/hosts, the tailnet access to the web interface and
 its certificate, the corosync drop-in, the LAN fallback, the protection of
-unreplicated data, the timer that copies snippets, traffic shaping, and the
-monitor with its history. On a cluster node, first run tailmox leave or
-tailmox up --to-lan. At the end, it shows the command that removes tailmox
-itself.
+unreplicated data, traffic shaping, and the monitor with its history. On a
+cluster node, first run tailmox leave or tailmox up --to-lan. At the end, it
+shows the command that removes tailmox itself.
 
 See also: tailmox help uninstall, tailmox help host-changes
 

@@ -9,7 +9,9 @@ export {
   readDashboard,
   switchOff,
 } from "./install.ts";
+export { DEFAULT_AFTER_S, readInstalled } from "./installed.ts";
 export { mailToRoot } from "./notify.ts";
 export { monitorFilesPart, monitorPart } from "./part.ts";
 export { planMonitorOn } from "./switch.ts";
+export { formatDelay } from "./wanted.ts";
 export { parseWebhooks, testMessage, testWebhooks } from "./webhooks.ts";

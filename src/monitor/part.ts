@@ -8,7 +8,6 @@ import { linkAddress } from "../pve/corosync/conf.ts";
 import { readNodeList } from "../pve/corosync/files.ts";
 import { sameName } from "../pve/types.ts";
 import { ALERT_AFTER, HEARTBEAT, MONITOR, NODE_MONITOR, WEBHOOKS } from "../state/settings/keys.ts";
-import { adoptionSteps, isWantedOn, optionsOf, runsAsWanted } from "./adopt.ts";
 import {
   hasMonitorFiles,
   installMonitor,
@@ -18,6 +17,7 @@ import {
   switchOff,
 } from "./install.ts";
 import { MONITOR_UNIT, readInstalled, readOptions } from "./installed.ts";
+import { collectionSteps, isWantedOn, optionsOf, runsAsWanted } from "./wanted.ts";
 import { removalLines } from "./webhooks.ts";
 
 /** Gives a running monitor the reader and the executable of this release. It needs no quorum, and changes no option. */
@@ -41,11 +41,11 @@ export const monitorPart: Part = {
   title: "the monitor",
   settings: [MONITOR, NODE_MONITOR, ALERT_AFTER, WEBHOOKS, HEARTBEAT],
   async plan({ cluster: { here }, node, settings }) {
-    const installed = await readInstalled(here);
     const isWanted = isWantedOn(settings, node);
-    if (!isWanted && !(await isInstalled(here))) return { steps: [] };
-    const adoption = await adoptionSteps(here, node, settings, installed);
-    if (adoption.length > 0 || isWanted === undefined) return { steps: adoption, isBookkeeping: true };
+    if (isWanted === undefined || !(isWanted || (await isInstalled(here)))) return { steps: [] };
+    const installed = await readInstalled(here);
+    const collection = isWanted || installed.isOn ? collectionSteps(settings, [installed]) : [];
+    if (collection.length > 0) return { steps: collection, isBookkeeping: true };
     if (!isWanted) return { steps: [switchOff({ forget: false, withUrls: installed.isOn })] };
     const address = await addressOf(here, node);
     // The monitors reach each other only over the tailnet.

@@ -9,11 +9,11 @@ import { readNodeList } from "../pve/corosync/files.ts";
 import { readMembers } from "../pve/membership.ts";
 import { ALERT_AFTER, HEARTBEAT, MONITOR, NODE_MONITOR, WEBHOOKS } from "../state/settings/keys.ts";
 import { forNode, readSettings, type SettingChange, type Settings } from "../state/settings/settings.ts";
-import { adoptedDelay, collectionSteps, formatDelay, isWantedOn, optionsOf, runsAsWanted } from "./adopt.ts";
 import { type Dashboard, switchOff, switchOn } from "./install.ts";
 import { type AlertOptions, readInstalled } from "./installed.ts";
 import { serverOf } from "./notify.ts";
 import { monitorFilesPart, monitorPart } from "./part.ts";
+import { collectionSteps, formatDelay, isWantedOn, optionsOf, runsAsWanted } from "./wanted.ts";
 import { removalLines } from "./webhooks.ts";
 
 /** An option that is undefined stays as it is. */
@@ -44,9 +44,7 @@ export async function planMonitorOn(
   const changes: SettingChange[] = [
     [MONITOR, "on"],
     ...withoutExceptions(before, (key, value) => value === "on" || key === own),
-    ...(given.afterS === undefined
-      ? adoptedDelay(before, node, installed)
-      : [[ALERT_AFTER, formatDelay(given.afterS)] as const]),
+    ...(given.afterS === undefined ? [] : [[ALERT_AFTER, formatDelay(given.afterS)] as const]),
     ...urlChanges(given),
     ...more,
   ];

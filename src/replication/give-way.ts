@@ -22,6 +22,7 @@ import { hasCurrentFiles } from "../quorum/splits/current-files.ts";
 import { readOpenFailovers } from "../state/records/failover-file.ts";
 import type { InitialSync } from "../state/records/initial-syncs.ts";
 import { driver } from "../storage/disks.ts";
+import { deleteJob } from "../storage/replicas.ts";
 import { acceptLoss } from "./auto/accept.ts";
 import { whyCancelled } from "./auto/unattended.ts";
 
@@ -125,7 +126,7 @@ async function cleanUp(cluster: Cluster, sync: InitialSync): Promise<boolean> {
   if (sync.removal && !sync.hasLeft && job?.isEnabled === false) {
     // The removal was interrupted, and the timer may have remembered the job again since.
     await acceptLoss(config, [sync.guest], sync.target);
-    await driver.stopSyncing(cluster, { ...sync, source: here, queued: sync, job: job.id, keep }, job);
+    await deleteJob(cluster, here, job);
   }
   // --keep leaves the snapshots for a later job, but this one continues. Such an entry lists nothing as sent.
   const mustDiscard = !keep || (hasLeft && job?.kind === "zfs" && job.target === here.name);

@@ -12,7 +12,7 @@ import type { InitialSync } from "../state/records/initial-syncs.ts";
 import { BACKUP_COPIES } from "../state/settings/keys.ts";
 import { readSettings } from "../state/settings/settings.ts";
 import { driver } from "../storage/disks.ts";
-import { type Removal, union } from "../storage/replicas.ts";
+import { deleteJob, type Removal, union } from "../storage/replicas.ts";
 import { readReplicatedGuest } from "../storage/replicated-guest.ts";
 import { acceptLoss, acceptSteps } from "./auto/accept.ts";
 import { jobAfterMove } from "./give-way.ts";
@@ -167,7 +167,7 @@ function stopStep(
     const paused = queued && jobAfterMove(config, queued, source.name);
     const hasReversedJob = paused?.isEnabled === false && paused.target === source.name;
     if (queued) await cancelSync(removal, current !== undefined, hasReversedJob);
-    await driver.stopSyncing(cluster, removal, current);
+    if (current) await deleteJob(cluster, source, current);
     return { result: await cleanUp(), hasReversedJob };
   };
   return {

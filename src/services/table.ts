@@ -45,8 +45,6 @@ export const SERVICES: Readonly<Record<string, Entry>> = {
   "failover --scheduled clean-up": {
     load: async () => (await import("../failover/scheduled-tests/leftovers.ts")).deleteLeftovers,
   },
-  // The timer of earlier releases runs this until tailmox-config.service has removed it.
-  "copy --snippets": { load: async () => (await import("../cluster/replicas/snippets.ts")).updateSnippets },
 
   // The package's scripts run these. `copyProgram`, `leave` and `undo` do so too, while they hold the run lock.
   "config apply --updated": { load: async () => (await import("../parts/timer.ts")).startAfterUpdate },

@@ -15,6 +15,7 @@ import { COPIES_UNIT } from "../state/records/backup-copies.ts";
 import { NETWORK_UNIT } from "../state/records/network-status.ts";
 import { transferLimitPart, zfsSamplesPart } from "../storage/disks.ts";
 import { thinPart } from "../storage/thin/part.ts";
+import { localMigrationPart, migrationPart } from "./migration.ts";
 import { backupListingPart } from "./parts/backup-listing.ts";
 import { backupJobsPart } from "./parts/backups.ts";
 import { needsPart } from "./parts/boot-needs.ts";
@@ -44,6 +45,7 @@ export const PARTS: readonly Part[] = [
   thinPart,
   servicesPart,
   corosyncPart,
+  localMigrationPart,
   masksPart,
   removalPart,
 
@@ -62,6 +64,9 @@ export const PARTS: readonly Part[] = [
   nodeLocationPart,
   needsPart,
   storagesPart,
+
+  // It may store settings that the monitor's part needs.
+  migrationPart,
 
   // The monitor.
   { ...monitorPart, units: MONITOR_UNITS },

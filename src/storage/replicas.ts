@@ -141,3 +141,8 @@ export async function runJob(cluster: Cluster, source: Host, id: string, why?: "
     await assertNotMoved(source, await cluster.node(job.target));
   await replication.run(source, id, why);
 }
+
+/** Deletes a job of either kind, and waits for a run that is under way. The replica stays. */
+export function deleteJob(cluster: Cluster, source: Host, job: ReplicationJob): Promise<void> {
+  return cluster.replication.deleteEntry(source, job);
+}

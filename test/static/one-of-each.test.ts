@@ -124,6 +124,7 @@ const RULES: readonly Rule[] = [
     except: {
       "pve/nodes.ts": "It gives each node its ZFS commands.",
       "state/registry/zfs.ts": "It declares the names.",
+      "settings/migration.ts": "It releases the holds of an earlier release, which the driver does not know.",
     },
   },
   {

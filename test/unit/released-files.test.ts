@@ -79,9 +79,11 @@ describe.each(WITH_STORIES)("the names of %s", (commit) => {
     readFileSync(join(folder, commit, "names.json"), "utf8"),
   );
   const present = offeredNames();
+  // Only the timer of e4c9c5b4 ran this line, and the migration removes that timer.
+  const retired = ["copy --snippets"];
 
   test.each(Object.entries(names))("its %s are still known", (kind, recorded) => {
-    expect(recorded.filter((name) => !present[kind]?.includes(name))).toEqual([]);
+    expect(recorded.filter((name) => !present[kind]?.includes(name) && !retired.includes(name))).toEqual([]);
   });
 });
 

@@ -40,7 +40,7 @@ async function pointNamed(sim: Simulator, pattern: RegExp): Promise<string | und
   return points.find(({ name }) => pattern.test(name))?.name;
 }
 
-describe.each(["890053c", "4a6c74f8", "8f9cf9ed"])("on the ZFS pools of %s", (commit) => {
+describe.each(["890053c", "e4c9c5b4", "4a6c74f8", "8f9cf9ed"])("on the ZFS pools of %s", (commit) => {
   const moments = zfsMomentsOf(commit);
 
   function after(
@@ -92,8 +92,8 @@ describe.each(["890053c", "4a6c74f8", "8f9cf9ed"])("on the ZFS pools of %s", (co
     expect(liveData(sim, "pve2")).toEqual(writesIn(moment, undefined, SAVED));
   });
 
-  // That release had neither restore points nor `restore`.
-  if (commit === "890053c") return;
+  // These releases had neither restore points nor `restore`.
+  if (["890053c", "e4c9c5b4"].includes(commit)) return;
 
   after("replicated", "a scheduled point is restored", async (sim, moment) => {
     await succeed(sim, "pve1", `restore 100 ${await pointNamed(sim, /^auto-/)} --yes`);

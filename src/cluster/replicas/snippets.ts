@@ -5,13 +5,11 @@
  */
 
 import { basename, dirname } from "node:path/posix";
-import { reasonOf, UserError } from "../../errors.ts";
+import { UserError } from "../../errors.ts";
 import { size } from "../../format.ts";
 import { bytesOf } from "../../host/bytes.ts";
-import type { Host, Reader } from "../../host/host.ts";
 import { quote } from "../../host/ssh.ts";
 import type { Step } from "../../host/step.ts";
-import { removeUnit, unitPath } from "../../host/unit.ts";
 import { setting } from "../../pve/files/section-file.ts";
 import { parseGuestConfig } from "../../pve/guests/config.ts";
 import { configFolders, type GuestSetup, readConfigFiles, readSetup } from "../../pve/guests/guest.ts";
@@ -109,15 +107,6 @@ export async function replicaTargets(config: ClusterConfig, home: string): Promi
   return (await Promise.all(targets)).flat();
 }
 
-/** What an earlier release's timer runs, until it is removed. A file that cannot be copied is only logged. */
-export async function updateSnippets(cluster: Cluster): Promise<void> {
-  const config = await cluster.config();
-  for (const one of transfersOf(config, await replicaTargets(config, cluster.here.name))) {
-    if (await cluster.isOnline(one.to))
-      await transfer(cluster, config, one).catch((error: unknown) => console.error(reasonOf(error)));
-  }
-}
-
 /** Each file is listed once, however many guests use it. A node already sees a file on shared storage. */
 export function transfersOf({ storages }: ClusterConfig, targets: readonly SnippetTarget[]): Transfer[] {
   const all = targets.flatMap(({ guest, target: to }) =>
@@ -200,19 +189,4 @@ async function transfer(cluster: Cluster, config: ClusterConfig, one: Transfer):
 
 function digestOf(text: string): string {
   return Bun.SHA256.hash(bytesOf(text), "hex");
-}
-
-/** Earlier releases installed these units. */
-const [SERVICE, TIMER] = ["tailmox-snippets.service", "tailmox-snippets.timer"];
-
-export async function hasSnippetTimer(node: Reader): Promise<boolean> {
-  // A mask is empty, and stays.
-  return Boolean((await node.text(unitPath(SERVICE))) || (await node.text(unitPath(TIMER))));
-}
-
-/** The copies stay, because guests may use them by now. */
-export async function removeSnippetTimer(node: Host): Promise<void> {
-  await node.change({ what: `remove ${TIMER}`, undo: "nothing" }, (writer) =>
-    removeUnit(writer, { stop: [SERVICE], disable: [TIMER], files: [unitPath(TIMER), unitPath(SERVICE)] }),
-  );
 }

@@ -50,6 +50,6 @@ async function removeReplica(cluster: Cluster, id: string): Promise<boolean> {
     datasets: [],
   };
   const { apply } = await driver.planRemoval(cluster, removal, target, []);
-  await driver.stopSyncing(cluster, removal, job);
+  await cluster.replication.deleteEntry(source, job);
   return (await apply()).length === 0;
 }

@@ -16,7 +16,6 @@ import {
 } from "../../cluster/access/web-interface.ts";
 import { resolveIn } from "../../cluster/hosts-file.ts";
 import { readMembership } from "../../cluster/membership.ts";
-import { hasSnippetTimer, removeSnippetTimer } from "../../cluster/replicas/snippets.ts";
 import { throwAll, UserError } from "../../errors.ts";
 import { counted } from "../../format.ts";
 import { hasHoldService, removeHoldService } from "../../holds/install.ts";
@@ -143,7 +142,6 @@ async function planUndo(
     ...((await hasHoldService(host)) ? [PROTECTION] : []),
     ...((await monitor.check?.(host)) ? [] : [monitor]),
     ...(await planStartUnitRemoval(host)),
-    ...((await hasSnippetTimer(host)) ? [SNIPPET_TIMER] : []),
     ...((await host.text(SHAPER)) === undefined ? [] : [BANDWIDTH]),
     ...recordSteps,
     ...(await planLocalStateUndo(host)),
@@ -224,10 +222,6 @@ const PROTECTION = revertStep(removeProtectionOrKeepTimer, {
   name: "data protection",
   title: "remove the service that protects unreplicated data, and release its ZFS holds",
   usually: "usually 2 s",
-});
-const SNIPPET_TIMER = revertStep(removeSnippetTimer, {
-  name: "snippets",
-  title: "remove the timer that copies hookscripts and snippets to other nodes",
 });
 const DROP_IN = revertStep(removeDropIn, {
   name: "corosync drop-in",

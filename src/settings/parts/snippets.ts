@@ -1,16 +1,10 @@
 /** Keeps the copies of the hookscripts and snippets of this node's guests current, however a guest has come here. */
 
-import {
-  hasSnippetTimer,
-  planSnippets,
-  removeSnippetTimer,
-  replicaTargets,
-  transfersOf,
-} from "../../cluster/replicas/snippets.ts";
+import { planSnippets, replicaTargets, transfersOf } from "../../cluster/replicas/snippets.ts";
 import { findMove } from "../../cluster/sites/moved.ts";
 import { gather } from "../../host/gather.ts";
 import type { Reader } from "../../host/host.ts";
-import type { Part, PartStep } from "../../parts/part.ts";
+import type { Part } from "../../parts/part.ts";
 import { onlineNode } from "../../quorum/splits/online.ts";
 
 /** A file that cannot be copied is not a problem of this part, because `doctor` reports what a replica lacks. */
@@ -35,8 +29,7 @@ export const snippetsPart: Part = {
       const { steps } = await planSnippets(cluster, config, outdated);
       return steps.map((step) => ({ ...step, optional: step.title }));
     });
-    const steps = (await Promise.all(plans)).flat();
-    return { steps: [...steps, ...((await hasSnippetTimer(cluster.here)) ? [REMOVE_TIMER] : [])] };
+    return { steps: (await Promise.all(plans)).flat() };
   },
 };
 
@@ -53,6 +46,3 @@ async function fingerprints(node: Reader, paths: readonly string[]): Promise<(pa
     return sum && mode ? sum + mode : "";
   };
 }
-
-/** tailmox-config.timer does its work. */
-const REMOVE_TIMER: PartStep = { title: "remove tailmox-snippets.timer", do: removeSnippetTimer };

@@ -52,12 +52,11 @@ export const PERMANENT_UNITS: readonly Units[] = [
   },
   {
     names: ["tailmox-snippets.timer", "tailmox-snippets.service"],
-    sources: ["src/cluster/replicas/snippets.ts"],
-    part: "snippets",
+    sources: ["src/settings/migration.ts"],
+    part: "local-migration",
     purpose: "Copy changed hookscripts and cloud-init snippets to the nodes with replicas, every 15 minutes.",
     createdBy: "Earlier releases",
     removedBy: "`tailmox-config.service`, which does their work",
-    undo: "step",
   },
   {
     names: ["tailmox-house.service"],

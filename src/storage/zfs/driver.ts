@@ -25,7 +25,7 @@ import { readReplica, renumber, replicaReader } from "./replicas.ts";
 import { saveChanges, turnIntoReplica } from "./save.ts";
 import { endTransfers } from "./send.ts";
 import { advanceSync } from "./sync/advance.ts";
-import { discardSync, planReplicaRemoval, stopSyncing } from "./sync/remove.ts";
+import { discardSync, planReplicaRemoval } from "./sync/remove.ts";
 import { readyTwins, swapTwins } from "./twins.ts";
 import { keepUp, planUpkeep } from "./upkeep/upkeep.ts";
 import { asVolume, listingOnce, listSaved, readSaved, readVolumes } from "./volumes.ts";
@@ -85,7 +85,6 @@ export const onlyOnZfs = {
   leave: hideSnapshots,
   reattach: restoreSnapshotNames,
   endTransfers,
-  stopSyncing,
   // Snapshots and clones depend on each other.
   obstructs,
   clearSnapshot,

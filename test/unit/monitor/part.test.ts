@@ -14,6 +14,7 @@ import { monitorFilesPart, monitorPart } from "../../../src/monitor/part.ts";
 import { type GivenOptions, planMonitorOff, planMonitorOn } from "../../../src/monitor/switch.ts";
 import { applySettings } from "../../../src/settings/apply.ts";
 import { changeSetting } from "../../../src/settings/change.ts";
+import { migrationPart } from "../../../src/settings/migration.ts";
 import { SECRETS_STATE, SETTINGS_STATE } from "../../../src/state/records/settings.ts";
 import { planStateUndo, stateProbes } from "../../../src/state/registry/clean-up.ts";
 import { ALERT_AFTER, MONITOR, NODE_MONITOR, WEBHOOKS } from "../../../src/state/settings/keys.ts";
@@ -44,7 +45,7 @@ const off = (sim: Simulator, name: string, forget = false) =>
 /** Runs the monitor's parts on these nodes at the same time, and returns what they did and their errors. */
 async function apply(sim: Simulator, names = ALL): Promise<string[]> {
   const runs = names.map((name) =>
-    sim.run(name, (cluster) => applySettings(cluster, {}, [monitorPart, monitorFilesPart]), {
+    sim.run(name, (cluster) => applySettings(cluster, {}, [migrationPart, monitorPart, monitorFilesPart]), {
       isService: true,
     }),
   );

@@ -181,17 +181,6 @@ it("a job that the sync has paused is enabled again after a migration", async (s
   await expectReplicated(sim, "pve2");
 });
 
-it("the holds of an earlier release are released", async (sim) => {
-  await add(sim);
-  await begin(sim);
-  stopUnit(sim.node("pve1"), UNIT);
-  diskOn(sim, "pve1").snapshots[0]?.holds.add("tailmox");
-  startUnit(sim.node("pve1"), UNIT);
-  await sim.wait(10_000);
-  await owner(sim, "qm migrate 100 pve2");
-  expect(disksOn(sim, "pve1")).toEqual([]);
-});
-
 describe("a disk on the target is kept", () => {
   const kept = (title: string, act: (sim: Simulator) => unknown) =>
     it(title, async (sim) => {

@@ -31,7 +31,6 @@ import {
   nameBase,
   ownSnapshots,
   pauseJob,
-  releaseSyncHolds,
   streamsOf,
   takeSnapshot,
   wasSent,
@@ -58,7 +57,6 @@ export async function advanceSync(cluster: Cluster, sync: InitialSync, control: 
   if (template !== undefined) throw noTemplate(template, sync);
   await assertStaysEncrypted(facts);
   await pauseJob(cluster, facts);
-  for (const { volume } of facts.disks) await releaseSyncHolds(cluster.here, volume, sync.target);
   const action = nextAction(facts, sync);
   // Snapshots and streams are recorded before they exist, because what is not recorded is never cleaned up.
   sync.datasets = union(

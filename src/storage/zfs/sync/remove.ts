@@ -7,25 +7,16 @@ import { readAttachedDatasets } from "../../../pve/guests/attached.ts";
 import { readSetup } from "../../../pve/guests/guest.ts";
 import { datasetsIn, otherPoolsOf } from "../../../pve/guests/storage.ts";
 import type { ClusterConfig, PveNode } from "../../../pve/nodes.ts";
-import { findJob, jobsOf, type ReplicaId, type ReplicationJob } from "../../../pve/replication/jobs.ts";
+import { findJob, jobsOf, type ReplicaId } from "../../../pve/replication/jobs.ts";
 import type { InitialSync } from "../../../state/records/initial-syncs.ts";
-import { isSaved, withoutThin } from "../../../storage-tools/volume-names.ts";
+import { isSaved } from "../../../storage-tools/volume-names.ts";
 import { commonSnapshot, isUnchangedReplica } from "../../../storage-tools/zfs/compare.ts";
 import type { Dataset, Datasets, Snapshot } from "../../../storage-tools/zfs/datasets.ts";
 import { initialSyncPrefix, jobPrefix, parseJobSnapshot } from "../../../storage-tools/zfs/names.ts";
 import type { Discarded, Removal, RemovalPlan } from "../../replicas.ts";
 import { clonesOf } from "../lineage.ts";
 import { isHeldBarrier, readVolumes } from "../volumes.ts";
-import { dropSnapshots, releaseSyncHolds, renameToBase } from "./snapshots.ts";
-
-/** Deletes a job of either kind, and waits for a run that is under way. The replica stays. */
-export async function stopSyncing(cluster: Cluster, removal: Removal, job: ReplicationJob | undefined) {
-  const { source, target, datasets, keep } = removal;
-  if (job) await cluster.replication.deleteEntry(source, job);
-  if (!keep) return;
-  for (const volume of (await source.zfs.selected(withoutThin(datasets))).values())
-    await releaseSyncHolds(source, volume, target);
-}
+import { dropSnapshots, renameToBase } from "./snapshots.ts";
 
 export async function planReplicaRemoval(
   cluster: Cluster,
@@ -185,7 +176,6 @@ async function dropUnlessBase(
     // The guest's node may only lack its pool at the moment.
     if (base || volume.snapshots.some(({ name }) => parseJobSnapshot(name)))
       await dropSnapshots(source, [volume.name], prefixes);
-    else await releaseSyncHolds(source, volume, target);
   }
   return true;
 }

@@ -73,16 +73,6 @@ export function wasSent({ job }: ZfsReplica, sync: InitialSync): (snapshot: Snap
   };
 }
 
-/** Earlier releases held the snapshots of an initial sync, which keeps a migration from freeing the disks. */
-export function releaseSyncHolds(
-  { zfs }: PveNode,
-  { name, snapshots }: Dataset,
-  target: string,
-): Promise<void> {
-  const own = snapshots.filter((one) => one.name.startsWith(initialSyncPrefix(target)));
-  return zfs.releaseHeld(name, own);
-}
-
 /** Disables the guest's job. A run during an initial sync would fail, and might roll back what has been received. */
 export async function pauseJob(cluster: Cluster, { job }: ZfsReplica): Promise<void> {
   if (job?.isEnabled) await pauseJobs(cluster, [{ jobs: [job.id] }]);

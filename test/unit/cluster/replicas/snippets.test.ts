@@ -1,5 +1,5 @@
 import { describe, expect, test } from "bun:test";
-import { planSnippets, replicaTargets, updateSnippets } from "../../../../src/cluster/replicas/snippets.ts";
+import { planSnippets, replicaTargets } from "../../../../src/cluster/replicas/snippets.ts";
 import { applySteps } from "../../../../src/host/step.ts";
 import { parseSections } from "../../../../src/pve/files/section-file.ts";
 import { parseGuestConfig } from "../../../../src/pve/guests/config.ts";
@@ -38,14 +38,12 @@ describe("the copies of hookscripts and snippets", () => {
       expect(sim.logged(/write|systemctl (?:start|enable)/)).toEqual([]);
     }));
 
-  test("the step replaces the old timer, and keeps the copies current after a move", () =>
+  test("the step keeps the copies current after a move", () =>
     simulate({}, async (sim) => {
       await prepare(sim, "", ["pve2", "pve3"]);
-      const [first, second] = [sim.node("pve1"), sim.node("pve2")];
-      const units = ["timer", "service"].map((kind) => `/etc/systemd/system/tailmox-snippets.${kind}`);
-      for (const path of units) first.write(path, "[Unit]\n");
+      const second = sim.node("pve2");
       await sim.applySettings();
-      expect([second.read(HOOK), units.flatMap((path) => first.read(path) ?? [])]).toEqual([FIRST, []]);
+      expect(second.read(HOOK)).toBe(FIRST);
       await sim.run("pve1", ({ here }) =>
         here.change({ what: "migrate", undo: "nothing" }, (writer) =>
           writer.run(["qm", "migrate", "100", "pve2"], { timeoutMs: 600_000 }),
@@ -61,9 +59,9 @@ describe("the copies of hookscripts and snippets", () => {
       await prepare(sim);
       await sim.run("pve1", copy);
       sim.node("pve1").write(HOOK, SECOND);
-      await interrupted("pve1", updateSnippets);
+      await interrupted("pve1", copy);
       sim.node("pve1").write(HOOK, `${SECOND}echo 3\n`);
-      await sim.run("pve1", updateSnippets);
+      await sim.run("pve1", copy);
       expect(sim.node("pve2").read(HOOK)).toBe(`${SECOND}echo 3\n`);
     });
     expect(kills).toBeGreaterThan(1);
@@ -74,7 +72,7 @@ describe("the copies of hookscripts and snippets", () => {
       await prepare(sim);
       sim.node("pve2").write(HOOK, FOREIGN);
       expect((await sim.run("pve1", copy)).join()).toContain(`run on pve2: mv ${HOOK} /root/`);
-      await sim.run("pve1", updateSnippets);
+      await sim.run("pve1", copy);
       expect(sim.node("pve2").read(HOOK)).toBe(FOREIGN);
       sim.node("pve2").write(HOOK, undefined);
       await sim.run("pve1", copy);
@@ -94,7 +92,7 @@ describe("the copies of hookscripts and snippets", () => {
       await sim.run("pve1", copy);
       await change(sim);
       sim.node("pve1").write(HOOK, SECOND);
-      await sim.run("pve1", updateSnippets);
+      await sim.run("pve1", copy);
       expect(sim.node("pve2").read(HOOK)).toBe(expected);
     }),
   );

@@ -1,27 +1,14 @@
 /**
- * Derives the settings from monitors that were set up one by one. Each node contributes its own when it is updated or
- * returns, so none has to ask another:
- *
- * - It sets monitor.NODE. Once all nodes have done so, that becomes `monitor`, which also covers future nodes.
- * - It adds its URLs to the lists, until the owner replaces a list. A late node must not bring back a removed URL.
- * - The first delay that is not the default becomes that of the cluster.
+ * What the settings ask of a node's monitor. A node adds the URLs of its installed monitor to the cluster's lists until the
+ * owner replaces a list, so that a late node cannot bring back a removed URL. That restores the secret settings after
+ * their file has been deleted, and stores what `monitor on` was given without quorum.
  */
 
-import type { Host } from "../host/host.ts";
 import type { Step } from "../host/step.ts";
-import { readNodeList } from "../pve/corosync/files.ts";
 import { openState } from "../state/records/access.ts";
 import { SECRETS_STATE } from "../state/records/settings.ts";
 import { ALERT_AFTER, HEARTBEAT, MONITOR, NODE_MONITOR, WEBHOOKS } from "../state/settings/keys.ts";
-import {
-  describeChange,
-  forNode,
-  proposeSettings,
-  type Setting,
-  type SettingChange,
-  type Settings,
-  writeSettings,
-} from "../state/settings/settings.ts";
+import { forNode, type Setting, type Settings } from "../state/settings/settings.ts";
 import { type AlertOptions, DEFAULT_AFTER_S, type InstalledMonitor } from "./installed.ts";
 
 /** Returns undefined if the owner has not decided. */
@@ -55,52 +42,8 @@ export function runsAsWanted(settings: Settings, installed: InstalledMonitor): b
   );
 }
 
-/** The steps that store what only this node knows so far. */
-export async function adoptionSteps(
-  here: Host,
-  node: string,
-  settings: Settings,
-  installed: InstalledMonitor,
-): Promise<Step[]> {
-  const isWanted = isWantedOn(settings, node);
-  if (!installed.isOn && !isWanted) return [];
-  const own: SettingChange[] =
-    isWanted === undefined
-      ? [...adoptedDelay(settings, node, installed), [forNode(NODE_MONITOR, node), "on"]]
-      : [];
-  const steps = [...collectionSteps(settings, [installed]), ...storing(own, proposeSettings)];
-  if (settings.get(MONITOR) !== undefined) return steps;
-  const each = (await readNodeList(here)).map(({ name }) => forNode(NODE_MONITOR, name));
-  if (each.length === 0 || !each.every((one) => settings.with(own).get(one))) return steps;
-  return [
-    ...steps,
-    ...storing([[MONITOR, "on"], ...each.map((one): SettingChange => [one, undefined])], writeSettings),
-  ];
-}
-
-export function adoptedDelay(
-  settings: Settings,
-  node: string,
-  { afterS }: InstalledMonitor,
-): SettingChange[] {
-  const isDecided = settings.texts.has(ALERT_AFTER.key) || isWantedOn(settings, node) !== undefined;
-  const isValid = ALERT_AFTER.schema.safeParse(formatDelay(afterS)).success;
-  return isDecided || !isValid || afterS === DEFAULT_AFTER_S ? [] : [[ALERT_AFTER, formatDelay(afterS)]];
-}
-
 export function formatDelay(seconds: number): string {
   return seconds % 60 === 0 ? `${seconds / 60}m` : `${seconds}s`;
-}
-
-function storing(changes: readonly SettingChange[], store: typeof writeSettings): Step[] {
-  const title = changes.map(describeChange).join("; ");
-  const step: Step = {
-    name: "settings",
-    title,
-    usually: "usually 1 s",
-    do: (host) => store(host, changes).then(() => title),
-  };
-  return changes.length === 0 ? [] : [step];
 }
 
 /** The steps that add the URLs of these monitors to the cluster's. */
