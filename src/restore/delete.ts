@@ -4,9 +4,11 @@ import type { Cluster } from "../cluster/cluster.ts";
 import { UserError } from "../errors.ts";
 import { planDeletion } from "../failover/unreplicated/deletion.ts";
 import { counted, size } from "../format.ts";
+import type { Host } from "../host/host.ts";
 import { quote } from "../host/ssh.ts";
 import type { Plan, Step } from "../host/step.ts";
 import { type GuestSetup, readSetup } from "../pve/guests/guest.ts";
+import { deleteSnapshot } from "../pve/guests/snapshot-tasks.ts";
 import { type FailoverRecord, isWholeDisk, nameOf, oldDisksOf } from "../state/records/failovers.ts";
 import { refusal } from "../storage/driver.ts";
 import { hasIndependentSnapshots, removalOf } from "../storage/names.ts";
@@ -17,6 +19,7 @@ import type { Naming } from "../versions/own-snapshots.ts";
 import type { DiskVersion, Version, Versions } from "../versions/version.ts";
 import { type FileArchive, planKeepFiles } from "./keep-files.ts";
 import { readAgain, type ScheduledPoint } from "./scheduled/guests.ts";
+import { BACKUP_RUNS } from "./scheduled/obstacles.ts";
 import { deletePoint, withoutNeeded } from "./scheduled/prune.ts";
 
 interface DeleteOptions extends Pick<Naming, "withSnapshots"> {
@@ -105,7 +108,7 @@ async function planSnapshot(
   point: DiskVersion,
   { guests, nodes, points }: Versions,
 ): Promise<Omit<Plan, "title">> {
-  const { guest: id, snapshot = "", section, timeMs } = point;
+  const { guest: id, snapshot = "", section } = point;
   const guest = await readOwner(cluster, id, { guests, nodes });
   for (const { node, volume, snapshot: one } of point.disks.flatMap(({ copies }) => copies)) {
     if (hasIndependentSnapshots(volume)) continue;
@@ -128,13 +131,13 @@ async function planSnapshot(
     }
   }
   const scheduled = guest.points.filter(({ name }) => name === snapshot);
-  const deleted =
+  const deletions =
     section === undefined
-      ? await withoutNeeded(cluster, guest, scheduled)
-      : [{ name: section, timeMs, isListed: true, parts: [] }];
-  if (deleted.length === 0) throw stillNeeded(id);
+      ? pointDeletions(cluster, guest, await withoutNeeded(cluster, guest, scheduled))
+      : [snapshotDeletion(guest, section)];
+  if (deletions.length === 0) throw stillNeeded(id);
   return {
-    steps: [deleteStep(cluster, guest, deleted, `the snapshot ${snapshot}`)],
+    steps: [deleteStep(cluster, guest, deletions, `the snapshot ${snapshot}`)],
     losses: [`!! Guest ${id} can never go back to that time. Its present data is not affected.`],
   };
 }
@@ -156,7 +159,9 @@ export async function planDeleteScheduled(cluster: Cluster, id: string, found: V
   const staying = guest.points.flatMap((one) => (deleted.includes(one) ? [] : one.name));
   return {
     title: `Plan: delete the scheduled points of ${guest.title}`,
-    steps: [deleteStep(cluster, guest, deleted, counted(deleted.length, "point"))],
+    steps: [
+      deleteStep(cluster, guest, pointDeletions(cluster, guest, deleted), counted(deleted.length, "point")),
+    ],
     losses: [
       `!! Guest ${id} can never go back to those times. Its present data and your own snapshots are not affected.`,
       ...(staying.length > 0 ? [`These stay, because ${DEPENDENTS} them: ${staying.join(", ")}.`] : []),
@@ -184,12 +189,18 @@ async function readOwner(
   return guest;
 }
 
-function deleteStep(
-  cluster: Cluster,
-  guest: GuestSetup,
-  points: readonly ScheduledPoint[],
-  what: string,
-): Step {
+/** It runs on the guest's node, and returns why it has to wait, if it does. */
+type Deletion = (node: Host) => Promise<string | undefined>;
+
+function pointDeletions(cluster: Cluster, guest: GuestSetup, points: readonly ScheduledPoint[]): Deletion[] {
+  return points.map((point) => () => deletePoint(cluster, guest, point));
+}
+
+function snapshotDeletion(guest: GuestSetup, name: string): Deletion {
+  return async (node) => ((await deleteSnapshot(node, guest, name)) === "backup" ? BACKUP_RUNS : undefined);
+}
+
+function deleteStep(cluster: Cluster, guest: GuestSetup, deletions: readonly Deletion[], what: string): Step {
   return {
     name: "delete",
     title: `delete ${what} on ${guest.home}`,
@@ -200,9 +211,9 @@ function deleteStep(
       const isLocked = async () =>
         (await readSetup(await cluster.config(), guest.id)).settings.get("lock") === "snapshot-delete";
       const wasLocked = await isLocked();
-      for (const point of points) {
+      for (const deletion of deletions) {
         await cluster.replication.isIdle(node, guest.id, 30);
-        const obstacle = await deletePoint(cluster, guest, point).catch(async (error: unknown) => {
+        const obstacle = await deletion(node).catch(async (error: unknown) => {
           // Proxmox leaves its lock if a dataset is busy.
           if (!wasLocked && (await isLocked())) await cluster.guests.unlock(node, guest);
           throw error;

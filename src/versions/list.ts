@@ -225,11 +225,11 @@ function snapshotPoints(
   };
   const listed = snapshotsIn(text)
     .filter(({ state }) => state === undefined)
-    .map(({ name, timeMs, isScheduled }): SnapshotVersion => {
+    .map(({ name, timeMs }): SnapshotVersion => {
       // An older snapshot with this name belongs to one that was deleted and taken again.
       const isIt = (one: DiskSnapshot) => one.name === name && one.timeMs >= timeMs;
-      const kind = isScheduled ? "scheduled" : "snapshot";
-      return { ...common(name, disksAt(seen, text, name, locate(isIt))), kind, timeMs, text, section: name };
+      const disks = disksAt(seen, text, name, locate(isIt));
+      return { ...common(name, disks), kind: "snapshot", timeMs, text, section: name };
     });
   const volumes = volumesOf(parseGuestConfig(text)).flatMap(
     ({ volid }) => datasetIn(seen.config.storages, volid) ?? [],

@@ -1,6 +1,8 @@
 /**
  * A join renames a host's storage to NAME-HOST if it differs from the cluster's. Earlier releases also did that to a ZFS
- * storage that only spelled out a default. Proxmox cannot replicate between the two names.
+ * storage that only spelled out a default, and an owner may remove the difference later. Proxmox cannot replicate between
+ * the two names. No migration merges them, because that cannot be undone. Until the owner does, a plan must not take such
+ * a storage for a missing one: it would set "Skip replication" on its disks, or advise giving one dataset two names.
  */
 
 import { isOn, type Section, setting } from "../../pve/files/section-file.ts";

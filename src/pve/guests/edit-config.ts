@@ -15,12 +15,6 @@ export function settingsIn(text: string, section?: string): Record<string, strin
   return Object.fromEntries(section === undefined ? settings : (sections.get(section) ?? []));
 }
 
-/** The comment lines of a section, in which Proxmox keeps its description. They stay percent-encoded. */
-export function descriptionIn(text: string, section?: string): string {
-  const body = splitSections(text).find((one) => headingOf(one) === section) ?? "";
-  return [...body.matchAll(unix(/^#(.*)$/gm))].map(([, line]) => line).join("\n");
-}
-
 /** A value of undefined removes the setting. Every other byte stays, and a section that does not exist is not created. */
 export function withSettings(
   text: string,

@@ -1,22 +1,14 @@
 /** A guest's Proxmox snapshots, as its configuration lists them (docs/dev/facts/proxmox.md#snapshots). */
 
 import { hibernationKeys, parseGuestConfig, snapshotNames } from "./config.ts";
-import { descriptionIn, withSettings } from "./edit-config.ts";
+import { withSettings } from "./edit-config.ts";
 
 /** The Proxmox tag of a guest that gets no scheduled restore points. */
 export const NO_POINTS_TAG = "tailmox-no-points";
 
-/**
- * Up to format 5, scheduled points were Proxmox snapshots with this description. An owner who changes it makes the
- * snapshot their own, and it is never pruned.
- */
-export const SCHEDULED_DESCRIPTION = "Restore point of tailmox. Change this text to keep it.";
-
 export interface GuestSnapshot {
   readonly name: string;
   readonly timeMs: number;
-  /** Whether tailmox has taken it, and may therefore prune it. */
-  readonly isScheduled: boolean;
   /** "prepare" or "delete" while Proxmox is taking or deleting it, or after that has failed. */
   readonly state: string | undefined;
 }
@@ -28,7 +20,6 @@ export function snapshotsIn(text: string): GuestSnapshot[] {
     .map((name) => ({
       name,
       timeMs: 1000 * Number(config.sections.get(name)?.get("snaptime") ?? 0) || 0,
-      isScheduled: /^auto-\d{8}-\d{4}$/.test(name) && descriptionIn(text, name) === SCHEDULED_DESCRIPTION,
       state: config.sections.get(name)?.get("snapstate"),
     }))
     .sort((a, b) => a.timeMs - b.timeMs);

@@ -49,7 +49,7 @@ function blockerOf(
   guest: GuestSetup,
   snapshots: readonly GuestSnapshot[],
 ): Blocker | undefined {
-  const owners = snapshots.filter(({ name, isScheduled }) => !isScheduled && name !== "vzdump");
+  const owners = snapshots.filter(({ name }) => name !== "vzdump");
   const hasJob = owners.length > 0 && jobsOf(config, guest.id).some(({ isBeingRemoved }) => !isBeingRemoved);
   const blocked = owners.flatMap(({ name }) =>
     volumesOf({ settings: guest.sections.get(name) ?? new Map() })

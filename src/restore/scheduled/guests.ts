@@ -48,8 +48,6 @@ export interface PointGuest extends GuestSetup, Circumstances {
 export interface ScheduledPoint {
   readonly name: string;
   readonly timeMs: number;
-  /** Whether it is a Proxmox snapshot, as earlier releases take them. */
-  readonly isListed: boolean;
   readonly parts: readonly UsedSnapshot[];
   /** The guest's thin pool has given it up, or has had no room for it. Its copies go when its saved configuration does. */
   readonly isElsewhere?: boolean;
@@ -107,17 +105,9 @@ async function withPoints(
     );
     // A disk that was added later would put its points before the older ones.
     const onDisks = lists.sort((a, b) => b.filter(pointOf).length - a.filter(pointOf).length).flat();
-    const listed = snapshots
-      .filter(({ isScheduled, state }) => isScheduled && state === undefined)
-      .map(({ name, timeMs }) => ({
-        name,
-        timeMs,
-        isListed: true,
-        parts: onDisks.filter((one) => one.name === name),
-      }));
     const own = onDisks.filter(({ volume }) => volume.includes(`-${setup.id}-`));
     const plain = [...Map.groupBy(own, pointOf)].flatMap(([name, parts]) =>
-      name === undefined ? [] : { name, timeMs: parts[0]?.timeMs ?? 0, isListed: false, parts },
+      name === undefined ? [] : { name, timeMs: parts[0]?.timeMs ?? 0, parts },
     );
     // The points of an earlier guest with this VMID are a part of its saved data.
     const earlier = records.filter(
@@ -128,7 +118,6 @@ async function withPoints(
       .map(({ point: name }) => ({
         name,
         timeMs: timeIn(name),
-        isListed: false,
         parts: [],
         isElsewhere: true,
       }))
@@ -136,7 +125,7 @@ async function withPoints(
       .sort((a, b) => a.timeMs - b.timeMs);
     const position = ({ parts: [first] }: ScheduledPoint) =>
       first ? (hasIndependentSnapshots(first.volume) ? all : onDisks).indexOf(first) : -1;
-    const points = [...elsewhere, ...listed, ...plain].sort((a, b) => position(a) - position(b));
+    const points = [...elsewhere, ...plain].sort((a, b) => position(a) - position(b));
     const awaitsPoints = arrived.has(setup.id);
     return {
       ...setup,

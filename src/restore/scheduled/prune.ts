@@ -6,7 +6,6 @@ import { unreached } from "../../host/ssh.ts";
 import { routinely } from "../../host/unattended.ts";
 import { nodeObstacle } from "../../parts/runner.ts";
 import type { GuestSetup } from "../../pve/guests/guest.ts";
-import { deleteSnapshot } from "../../pve/guests/snapshot-tasks.ts";
 import { readFailovers } from "../../state/records/failover-file.ts";
 import { isOpen } from "../../state/records/failovers.ts";
 import { isSending } from "../../state/records/initial-syncs.ts";
@@ -17,7 +16,7 @@ import { pointOf } from "../../storage/driver.ts";
 import { hasIndependentSnapshots } from "../../storage/names.ts";
 import { wantsPoints } from "./eligible.ts";
 import { type PointGuest, readAgain, type ScheduledPoint } from "./guests.ts";
-import { BACKUP_RUNS, guestObstacle, IS_BUSY } from "./obstacles.ts";
+import { guestObstacle, IS_BUSY } from "./obstacles.ts";
 import { isDue, surplusOf, totalOf } from "./retention.ts";
 
 /** Returns why the rest has to wait, if it does. */
@@ -37,11 +36,9 @@ export async function prune(cluster: Cluster, known: PointGuest, retention: Rete
   return undefined;
 }
 
-/** Returns why it has to wait, if it does. If Proxmox lists the point, a failure may leave the guest locked (repair.ts). */
+/** Returns why it has to wait, if it does. */
 export async function deletePoint(cluster: Cluster, guest: GuestSetup, point: ScheduledPoint) {
   const node = await cluster.node(guest.home);
-  if (point.isListed)
-    return (await deleteSnapshot(node, guest, point.name)) === "backup" ? BACKUP_RUNS : undefined;
   for (const part of point.parts) if (!(await driver.deleteSnapshot(cluster, guest, part))) return IS_BUSY;
   await deleteSavedConfig(node, { guest: guest.id, point: point.name });
   return undefined;
@@ -51,7 +48,7 @@ export async function deletePoint(cluster: Cluster, guest: GuestSetup, point: Sc
 function unwantedOf(guest: PointGuest, retention: Retention | undefined): ScheduledPoint[] {
   const leftovers = guest.onDisks
     .filter(({ kind }) => kind === "helper")
-    .map((one) => ({ name: one.name, timeMs: one.timeMs, isListed: false, parts: [one] }));
+    .map((one) => ({ name: one.name, timeMs: one.timeMs, parts: [one] }));
   const among = (points: readonly ScheduledPoint[]) =>
     retention && wantsPoints(guest)
       ? surplusOf(retention, points, clock.now()).filter(({ name }) => !guest.keptPoints?.includes(name))
@@ -69,8 +66,7 @@ function unwantedOf(guest: PointGuest, retention: Retention | undefined): Schedu
     elsewhere.length > 0
       ? [...among(regular), ...among(guest.points).filter((one) => substitutes.includes(one))]
       : [];
-  const surplus = [...elsewhere.filter((one) => expired.includes(one)), ...among(local)];
-  return [...surplus.filter(({ isListed }) => !isListed || !guest.settings.has("lock")), ...leftovers];
+  return [...elsewhere.filter((one) => expired.includes(one)), ...among(local), ...leftovers];
 }
 
 /** What can be deleted now. It asks no other node while there is no candidate. */

@@ -1,7 +1,6 @@
 /**
- * Proxmox leaves a guest locked when the taking or deletion of a snapshot fails or is interrupted
- * (docs/dev/facts/proxmox.md#snapshots). This finishes what concerns tailmox: the points of earlier releases, and any snapshot
- * that the owner could not delete because something of tailmox depends on it. Each action is derived from the
+ * Proxmox leaves a guest locked when the deletion of a snapshot fails (docs/dev/facts/proxmox.md#snapshots). This finishes a
+ * deletion that has failed because something of tailmox depends on the snapshot. Each action is derived from the
  * configuration and from the disks, so a second call finishes an interrupted one.
  */
 
@@ -18,7 +17,7 @@ import { type PointGuest, readAgain, volumesAt } from "./guests.ts";
 import { BACKUP_RUNS } from "./obstacles.ts";
 
 interface Damage {
-  /** The half-taken and half-deleted snapshots that have to go. */
+  /** The half-deleted snapshots that have to go. */
   readonly leftovers: readonly GuestSnapshot[];
   /** Whether the guest's lock belongs to them. */
   readonly hasLock: boolean;
@@ -26,23 +25,13 @@ interface Damage {
 
 /** Proxmox may still be working on what this finds. It starts no program unless the owner is deleting a snapshot. */
 export async function findDamage(cluster: Cluster, guest: PointGuest): Promise<Damage | undefined> {
-  const unfinished = guest.snapshots.filter(({ state }) => state !== undefined);
+  const deleting = guest.snapshots.filter(({ state }) => state === "delete");
   const isObstructed = async ({ name }: GuestSnapshot) =>
     driver.obstructs(cluster.here, volumesAt(await cluster.config(), guest, name), name);
   const leftovers: GuestSnapshot[] = [];
-  for (const one of unfinished)
-    if (one.isScheduled || (one.state === "delete" && (await isObstructed(one)))) leftovers.push(one);
-  const lock = guest.settings.get("lock");
-  const taking = unfinished.findLast(({ state }) => state === "prepare");
-  const deleting = unfinished.filter(({ state }) => state === "delete");
-  // A deletion sets its lock a moment before it marks the snapshot, and has changed nothing until then.
-  const isOwnDeletion =
-    deleting.length === 0
-      ? guest.snapshots.some(({ isScheduled }) => isScheduled)
-      : deleting.some((one) => leftovers.includes(one));
-  const hasLock =
-    lock === "snapshot" ? taking?.isScheduled === true : lock === "snapshot-delete" && isOwnDeletion;
-  return hasLock || leftovers.length > 0 ? { leftovers, hasLock } : undefined;
+  for (const one of deleting) if (await isObstructed(one)) leftovers.push(one);
+  const hasLock = guest.settings.get("lock") === "snapshot-delete";
+  return leftovers.length > 0 ? { leftovers, hasLock } : undefined;
 }
 
 /** Returns why it has to wait, if it does. If it throws, it has still unlocked the guest where that was possible. */

@@ -5,8 +5,7 @@ import type { Cluster } from "../../cluster/cluster.ts";
 import { quote } from "../../host/ssh.ts";
 import { unix } from "../../host/unix-text.ts";
 import { readAttachedDatasets } from "../../pve/guests/attached.ts";
-import { configPath, findSetup, readSetup } from "../../pve/guests/guest.ts";
-import { snapshotsIn } from "../../pve/guests/snapshots.ts";
+import { readSetup } from "../../pve/guests/guest.ts";
 import { datasetsIn, otherPoolsOf } from "../../pve/guests/storage.ts";
 import type { ClusterConfig, PveNode } from "../../pve/nodes.ts";
 import { findJob, jobsOf } from "../../pve/replication/jobs.ts";
@@ -122,10 +121,7 @@ function adviceForSnapshot(
     const command = `zfs release ${HOLD_TAG} ${quote(path)}`;
     return advice("hold", "a hold that no record explains", "let its snapshot be deleted", command);
   }
-  if (
-    (isOwn || volume.role === "replica") &&
-    (pointName(snapshot) !== undefined || volume.listedPoints.includes(name))
-  )
+  if ((isOwn || volume.role === "replica") && pointName(snapshot) !== undefined)
     return adviceForPoints(guest, isOwn);
   const job = parseJobSnapshot(name)?.job;
   if (!isOwn || clone || job === undefined || jobsOf(config).some(({ id }) => id === job)) return undefined;
@@ -136,8 +132,6 @@ function adviceForSnapshot(
 interface Volume extends Dataset, NamedVolume {
   /** An "orphan" was replicated once, but `tailmox replicate --remove` would leave it, because it may have data of its own. */
   readonly role: "replica" | "former replica" | "partial replica" | "orphan" | undefined;
-  /** The guest's scheduled points that are snapshots of Proxmox. One of the owner's may have such a name too. */
-  readonly listedPoints: readonly string[];
 }
 
 interface FootprintFacts extends Records {
@@ -172,16 +166,9 @@ async function readFootprintFacts(cluster: Cluster, node: PveNode): Promise<Foot
       ),
       isSecondGuest:
         isDisk && (await hasSecondGuestNote(records, guest)) && (await isClonedDataset(node, dataset.name)),
-      listedPoints: isDisk && dataset.snapshots.length > 0 ? await readListedPoints(config, guest) : [],
     });
   }
   return { ...records, volumes, holds };
-}
-
-async function readListedPoints(config: ClusterConfig, guest: string): Promise<string[]> {
-  const setup = await findSetup(config, guest);
-  const text = setup && (await config.here.text(configPath(setup, setup.home)));
-  return snapshotsIn(text ?? "").flatMap(({ name, isScheduled }) => (isScheduled ? name : []));
 }
 
 async function roleOf(

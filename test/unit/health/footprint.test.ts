@@ -14,7 +14,7 @@ import { testFailover } from "../failover/test-one-node.ts";
 import { bringBack, failOverFrom } from "../migrate/failed-over.ts";
 import { DISK, remove, replicate, until, writeOnTarget } from "../replication/simulated.ts";
 import { addOldGuest, destroy } from "../restore/deleted-guests.ts";
-import { days, onDisk, takeListedPoint, withSchedule } from "../restore/scheduled/on-simulator.ts";
+import { days, onDisk, withSchedule } from "../restore/scheduled/on-simulator.ts";
 import { addHistory, dataOf, restoring } from "../restore/with-points.ts";
 
 /** A read-only command has no name for its own node. */
@@ -175,19 +175,15 @@ test.each(CASES.map((one) => [one[0], one] as const))(
 );
 
 test.each(["pve1", "pve2"])(
-  "following the list on %s frees both kinds of scheduled points, and what a restore has left",
+  "following the list on %s frees the scheduled points, and what a restore has left",
   (node) =>
     withSchedule("keep-daily=7", async (sim) => {
-      const listed = await takeListedPoint(sim);
-      await days(sim, 2);
+      await days(sim, 3);
       await sim.runJob("100-0");
       expect((await extras(sim, node)).map(({ kind, names }) => [kind, names.length])).toEqual([
         ["snapshots", 6],
       ]);
-      await sim.run(
-        "pve1",
-        restoring(onDisk(sim).find((name) => name.startsWith("auto-") && name !== listed)),
-      );
+      await sim.run("pve1", restoring(onDisk(sim)[1]));
       await sim.runJob("100-0");
       for (const { command } of await extras(sim, node)) await follow(sim, node, command);
       await sim.runJob("100-0");

@@ -2,12 +2,7 @@ import { describe, expect, test } from "bun:test";
 import { blocksOf } from "../../../src/config-merge/lines.ts";
 import { parseSections } from "../../../src/pve/files/section-file.ts";
 import { parseGuestConfig, replaceVolumes } from "../../../src/pve/guests/config.ts";
-import {
-  descriptionIn,
-  settingsIn,
-  withOnlySettings,
-  withSettings,
-} from "../../../src/pve/guests/edit-config.ts";
+import { settingsIn, withOnlySettings, withSettings } from "../../../src/pve/guests/edit-config.ts";
 import { withStorageIds } from "../../../src/pve/guests/storage-names.ts";
 
 describe.each([
@@ -18,10 +13,9 @@ describe.each([
   const env = ["A=1", "[old]", "#note", "mp0: tank:subvol-100-disk-1\u00a0"].join(mark);
   const text = `env: ${env}\nunprivileged: 1\n`;
 
-  test("is read whole, and begins neither a section nor a description", () => {
+  test("is read whole, and begins no section", () => {
     expect(settingsIn(text)).toEqual({ env, unprivileged: "1" });
     expect(parseGuestConfig(text).settings.get("env")).toBe(env);
-    expect(descriptionIn(text)).toBe("");
     expect([...blocksOf(text)]).toEqual([["", text]]);
   });
 

@@ -14,8 +14,6 @@ import { inForce, readKept, updateKept } from "../kept.ts";
 interface Point {
   readonly name: string;
   readonly timeMs: number;
-  /** It is a Proxmox snapshot, as earlier releases take them. */
-  readonly isListed: boolean;
   readonly parts: readonly { readonly volume: string }[];
 }
 
@@ -52,11 +50,9 @@ async function measureSince({ here }: Cluster, guest: ZfsGuest, point: Point): P
   return changeOf(guest, point, bytes);
 }
 
-const pointsOf = ({ points }: ZfsGuest) => points.filter(({ isListed }) => !isListed);
-
 /** A guest that has just come to this node has no samples yet, but has brought its points along. */
 function samplesInPoints(guest: ZfsGuest): number[] {
-  const points = pointsOf(guest);
+  const { points } = guest;
   return points.flatMap((point, index) => {
     const next = points.slice(index).find(({ timeMs }) => timeMs - point.timeMs >= SAMPLE_MS);
     if (!next) return [];
@@ -67,7 +63,7 @@ function samplesInPoints(guest: ZfsGuest): number[] {
 
 /** Only a later point that is a day old tells whether a change has ended. That takes two days, or longer in a full pool. */
 export function isMeasuredAgain(guest: ZfsGuest, { noticedMs }: KeptPoint): boolean {
-  return (pointBefore(pointsOf(guest), clock.now())?.timeMs ?? 0) > noticedMs;
+  return (pointBefore(guest.points, clock.now())?.timeMs ?? 0) > noticedMs;
 }
 
 /** The entries that have to be written. A further change renews the point that is kept, because a later one is not clean. */
@@ -76,7 +72,7 @@ export async function findUnusual(cluster: Cluster, guests: readonly ZfsGuest[])
   const [known, daily] = await Promise.all([readKept(cluster), cluster.state(DAILY_CHANGES_STATE).read()]);
   const found: KeptPoint[] = [];
   for (const guest of guests) {
-    const [point, kept] = [pointBefore(pointsOf(guest), clock.now()), known.get(guest.id)];
+    const [point, kept] = [pointBefore(guest.points, clock.now()), known.get(guest.id)];
     // The owner may have answered that change by deleting its point.
     if (!point || (kept && !isMeasuredAgain(guest, kept))) continue;
     const samples = daily?.guests[guest.id]?.bytes ?? samplesInPoints(guest);
@@ -111,7 +107,7 @@ async function takeSamples(cluster: Cluster, guests: readonly ZfsGuest[]): Promi
   for (const guest of guests) {
     const known = stored[guest.id];
     if (known) next[guest.id] = known;
-    const point = pointsOf(guest).findLast(({ timeMs }) => clock.now() - timeMs >= SAMPLE_MS);
+    const point = guest.points.findLast(({ timeMs }) => clock.now() - timeMs >= SAMPLE_MS);
     if (!point || Math.abs(clock.now() - (known?.atMs ?? 0)) < SAMPLE_MS) continue;
     const { bytes, spanMs } = await measureSince(cluster, guest, point);
     const all = [...(known?.bytes ?? samplesInPoints(guest)), (bytes * DAY_MS) / spanMs];

@@ -24,7 +24,6 @@ import {
   editConfig,
   pointsOf,
   set,
-  takeListedPoint,
   withSchedule,
 } from "./on-simulator.ts";
 
@@ -105,9 +104,11 @@ const OBSTACLES: Record<string, (sim: Simulator) => unknown> = {
   },
 };
 
-test.each(Object.entries(OBSTACLES))("a guest's half-deleted point stays while %s", (why, obstruct) =>
+test.each(Object.entries(OBSTACLES))("a guest's half-deleted snapshot stays while %s", (why, obstruct) =>
   withSchedule("off", async (sim) => {
-    const name = await takeListedPoint(sim);
+    const name = "mine";
+    await byHand(sim, "pve1", "qm", "snapshot", "100", name);
+    await byHand(sim, "pve1", "zfs", "hold", "tailmox", `${DISK}@${name}`);
     editConfig(sim, (text) => text.replace(`[${name}]\n`, "$&snapstate: delete\n"));
     obstruct(sim);
     expect(await sim.run("pve1", async (cluster) => repair(cluster, await readGuest(cluster)))).toBe(why);

@@ -136,16 +136,16 @@ test.each([
   }),
 );
 
-test("a point of format 5 counts, can be restored, and ages out", () =>
+test("a point of 4a6c74f8 is the owner's snapshot, which can be restored and stays until it is deleted", () =>
   withSchedule("keep-daily=3", async (sim) => {
     const [old, data] = [await takeListedPoint(sim), dataOf(sim)];
-    await timer(sim);
-    expect(pointsOf(sim)).toEqual([old]);
     await takeTwo(sim);
     const { saved } = await sim.run("pve1", restoring(old));
     await expectAt(sim, data);
     await sim.run("pve1", restoring(saved, { action: "delete" }));
     await days(sim, 3);
+    expect([pointsOf(sim)[0], pointsOf(sim).length]).toEqual([old, 4]);
+    await sim.run("pve1", restoring(old, { action: "delete" }));
     expect([configOf(sim).includes("auto-"), pointsOf(sim).length, onDisk(sim)]).toEqual([
       false,
       3,

@@ -1,6 +1,6 @@
 import { expect } from "bun:test";
 import { timeStamp } from "../../../../src/format.ts";
-import { SCHEDULED_DESCRIPTION, snapshotsIn } from "../../../../src/pve/guests/snapshots.ts";
+import { snapshotsIn } from "../../../../src/pve/guests/snapshots.ts";
 import { restorePointsPart } from "../../../../src/restore/index.ts";
 import { applySettings } from "../../../../src/settings/apply.ts";
 import type { Problem } from "../../../../src/state/problem.ts";
@@ -75,7 +75,8 @@ export function pointsOf(sim: Simulator, id = "100"): string[] {
 /** Takes a point as 4a6c74f8 does, and returns its name. */
 export async function takeListedPoint(sim: Simulator): Promise<string> {
   const name = `auto-${timeStamp(sim.node("pve1").atOwnTime(() => 1000 * sim.seconds))}`;
-  await byHand(sim, "pve1", "qm", "snapshot", "100", name, "--description", SCHEDULED_DESCRIPTION);
+  const description = "Restore point of tailmox. Change this text to keep it.";
+  await byHand(sim, "pve1", "qm", "snapshot", "100", name, "--description", description);
   return name;
 }
 

@@ -1,5 +1,4 @@
 import { expect, test } from "bun:test";
-import { SCHEDULED_DESCRIPTION } from "../../../../src/pve/guests/snapshots.ts";
 import { restorePointsPart } from "../../../../src/restore/index.ts";
 import { FAILOVERS_FILE } from "../../../../src/state/records/failover-format.ts";
 import { QUEUE_FILE } from "../../../../src/state/records/initial-syncs.ts";
@@ -24,7 +23,6 @@ import {
   DAY_MS,
   DISK,
   days,
-  editConfig,
   GUEST,
   HOUR_MS,
   onDisk,
@@ -58,11 +56,10 @@ test("each node takes one point a period of its own guests, and it reaches the r
     expect(sim.log).toEqual([]);
   }));
 
-test("the oldest point goes after each new one, but never the owner's, and off deletes nothing", () =>
+test("the oldest point goes after each new one, but never a snapshot of Proxmox, and off deletes nothing", () =>
   withSchedule("keep-daily=2", async (sim) => {
     await byHand(sim, "pve1", "qm", "snapshot", "100", "auto-20200101-0000");
     await takeListedPoint(sim);
-    editConfig(sim, (text) => text.replace(SCHEDULED_DESCRIPTION, "before the update"));
     const owned = pointsOf(sim);
     await days(sim, 2);
     const [oldest, second] = pointsOf(sim).slice(2);

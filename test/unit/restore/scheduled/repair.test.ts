@@ -1,14 +1,12 @@
 import { expect, test } from "bun:test";
-import { SCHEDULED_DESCRIPTION } from "../../../../src/pve/guests/snapshots.ts";
 import { runScheduledPoints } from "../../../../src/services/restore-points.ts";
 import { RESTORE_POINTS } from "../../../../src/state/settings/keys.ts";
 import { readStatus } from "../../../../src/status/overview.ts";
 import { originSnapshot } from "../../../../src/storage-tools/zfs/names.ts";
-import { setOption } from "../../../sim/programs/guests.ts";
 import { activeTasks, busyDatasets, hangingGuests } from "../../../sim/programs/snapshots.ts";
 import { POOL, snapshotOn } from "../../../sim/programs/zfs.ts";
 import { type Simulator, simulate } from "../../../sim/simulator.ts";
-import { failing, failover } from "../../failover/on-simulator.ts";
+import { failing } from "../../failover/on-simulator.ts";
 import {
   byHand,
   configOf,
@@ -20,7 +18,6 @@ import {
   pointsOf,
   set,
   skip,
-  takeListedPoint,
   timer,
   withSchedule,
 } from "./on-simulator.ts";
@@ -33,11 +30,11 @@ function expectFree(sim: Simulator): void {
 }
 
 /** Leaves `qm snapshot` hanging after the first disk. Returns its process. */
-async function beginSnapshot(sim: Simulator, tool = "qm", description = SCHEDULED_DESCRIPTION) {
+async function beginSnapshot(sim: Simulator) {
   const node = sim.node("pve1");
   const process = node.startProcess();
   node.remember(hangingGuests).add("100");
-  void sim.exec(node, process, [tool, "snapshot", "100", "auto-20260105-1200", "--description", description]);
+  void sim.exec(node, process, ["qm", "snapshot", "100", "mine"]);
   await sim.wait(40_000);
   expect(configOf(sim)).toContain("lock: snapshot\n");
   return process;
@@ -73,70 +70,6 @@ test("a run that is killed at any change leaves the guest free, and the next one
   });
   expect(kills).toBeGreaterThan(3);
 });
-
-test.each(["vm", "ct"] as const)(
-  "a %s is unlocked after an earlier release's point was killed, without the setting",
-  (kind) =>
-    simulate({}, async (sim) => {
-      await sim.addGuest("100", { ...GUEST, kind });
-      const process = await beginSnapshot(sim, kind === "vm" ? "qm" : "pct");
-      await timer(sim);
-      expect(configOf(sim)).toContain("lock: snapshot");
-      process.isAlive = false;
-      // An open console must not count as work on the snapshot.
-      sim
-        .node("pve1")
-        .remember(activeTasks)
-        .add({ type: "vncproxy", id: "100", process: { isAlive: true } });
-      expect(await timer(sim)).toEqual([]);
-      expectFree(sim);
-      expect(pointsOf(sim)).toEqual([]);
-      expect(onDisk(sim, "pve1", kind === "vm" ? DISK : `${POOL}/subvol-100-disk-0`)).toEqual([]);
-    }),
-);
-
-test("a busy dataset leaves no lock, alerts, stops no new point, and its snapshot goes later", () =>
-  withSchedule("keep-daily=1", async (sim) => {
-    const old = await takeListedPoint(sim);
-    const busy = sim.node("pve1").remember(busyDatasets).add(SECOND);
-    sim.interceptors.push((line) =>
-      busy.size > 0 && line.includes(`zfs destroy -d ${SECOND}@`)
-        ? { exitCode: 1, stderr: `cannot destroy snapshot ${SECOND}@${old}: dataset is busy` }
-        : undefined,
-    );
-    await days(sim, 1);
-    expect(configOf(sim)).not.toContain("lock:");
-    expect(await timer(sim)).toMatchObject([
-      { id: "restore-point-leftover", why: expect.stringContaining("busy") },
-    ]);
-    await days(sim, 1);
-    expect(sim.logged(/zfs snapshot/).length).toBe(2);
-    expect(configOf(sim)).not.toContain("lock:");
-    busy.clear();
-    expect(await timer(sim)).toEqual([]);
-    expectFree(sim);
-    expect(pointsOf(sim).length).toBe(1);
-    expect([onDisk(sim), onDisk(sim, "pve1", SECOND)]).toEqual([pointsOf(sim), pointsOf(sim)]);
-  }));
-
-test("a deletion that ended just after it had locked the guest costs no point", () =>
-  withSchedule("keep-daily=1", async (sim) => {
-    await takeListedPoint(sim);
-    setOption(sim.node("pve1"), "100", "lock", "snapshot-delete");
-    expect(await timer(sim)).toEqual([]);
-    expectFree(sim);
-    expect(onDisk(sim).length).toBe(1);
-  }));
-
-test("a point that was being taken when its node failed is removed on the guest's new node", () =>
-  withSchedule("off", async (sim) => {
-    await beginSnapshot(sim);
-    await sim.crash("pve1");
-    await sim.run("pve2", failover());
-    expect(await timer(sim, "pve2")).toEqual([]);
-    expectFree(sim);
-    expect([pointsOf(sim), sim.runningOn("100")]).toEqual([[], ["pve2"]]);
-  }));
 
 /** The owner deletes their snapshot "mine" while `keep` has made something depend on it. */
 async function failToDelete(sim: Simulator, ...keep: string[]): Promise<void> {
@@ -177,8 +110,34 @@ test("status says that the guest is locked until the deletion is finished", () =
       (await sim.run("pve2", (cluster) => readStatus(cluster, 0))).situation?.notes.join(" ");
     await failToDelete(sim, "clone", `${DISK}@mine`, CLONE);
     expect(await notes()).toContain("has locked guest 100");
+    // An open console must not count as work on the snapshot.
+    sim
+      .node("pve1")
+      .remember(activeTasks)
+      .add({ type: "vncproxy", id: "100", process: { isAlive: true } });
     await timer(sim);
     expect(await notes()).not.toContain("locked");
+  }));
+
+test("a busy dataset leaves no lock, alerts, stops no new point, and its snapshot goes later", () =>
+  withSchedule("keep-daily=1", async (sim) => {
+    await failToDelete(sim, "clone", `${DISK}@mine`, CLONE);
+    const busy = sim.node("pve1").remember(busyDatasets).add(SECOND);
+    sim.interceptors.push((line) =>
+      busy.size > 0 && line.includes(`zfs destroy -d ${SECOND}@mine`)
+        ? { exitCode: 1, stderr: `cannot destroy snapshot ${SECOND}@mine: dataset is busy` }
+        : undefined,
+    );
+    expect(await timer(sim)).toMatchObject([
+      { id: "restore-point-leftover", why: expect.stringContaining("busy") },
+    ]);
+    expect(configOf(sim)).not.toContain("lock:");
+    await timer(sim);
+    expect(pointsOf(sim)).toEqual(["mine", expect.stringMatching(/^auto-/)]);
+    busy.clear();
+    expect(await timer(sim)).toEqual([]);
+    expectFree(sim);
+    expect([pointsOf(sim).length, onDisk(sim, "pve1", SECOND)]).toEqual([1, pointsOf(sim)]);
   }));
 
 test("the guest is unlocked even if the origin cannot be renamed", () =>
@@ -197,7 +156,7 @@ test("the guest is unlocked even if the origin cannot be renamed", () =>
 test.each([
   [
     "interrupted snapshot",
-    async (sim: Simulator) => Object.assign(await beginSnapshot(sim, "qm", "mine"), { isAlive: false }),
+    async (sim: Simulator) => Object.assign(await beginSnapshot(sim), { isAlive: false }),
   ],
   [
     "deletion that fails at another tool's hold",
