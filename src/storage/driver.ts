@@ -4,7 +4,7 @@
  * properties.ts says what each can do, and test/unit/storage/contract.ts checks a driver.
  *
  * Features use `driver` of disks.ts, which chooses thin/ for a volume that is named "lvmthin:STORAGE/LV", and zfs/ for
- * the others. A guest's data goes to another node only through `withAdmission` (admission/).
+ * the others. tailmox sends a guest's data to another node only through `withAdmission` (admission/).
  */
 
 import type { Cluster } from "../cluster/cluster.ts";

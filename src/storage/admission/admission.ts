@@ -1,5 +1,5 @@
 /**
- * Every transfer of a guest's data goes through `withAdmission`, which shares the sender's uplink and the target's
+ * Each of tailmox's transfers goes through `withAdmission`, which shares the sender's uplink and the target's
  * space.
  *
  * A transfer announces itself with a ticket (board.ts), and decide.ts derives its slot and its rate from all tickets.
