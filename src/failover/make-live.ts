@@ -190,12 +190,12 @@ export async function prepareStart(cluster: Cluster, change: DataSwitch): Promis
   await createCloudInitDrives(node, guest, await readReplicas(node, config.storages, [guest]));
   // The protection against a run from a failed node has left with the former state.
   for (const record of failovers.filter((one) => one.guest === guest.id && one.stage === "away"))
-    await driver.protect(node, [record], "once");
+    await driver.zfsGuard.protect(node, [record], "once");
   const copy = await keepCopy(node).then(
     () => [],
     (error: unknown) => [{ warning: reasonOf(error) }],
   );
-  return [...copy, ...(await driver.reserve(node, change))];
+  return [...copy, ...(await driver.zfsUpkeep.reserve(node, change))];
 }
 
 /** Brings the replicas up to date, and ends the record. An undo throws E_COPY_FAILED where a restore only warns. */
@@ -221,7 +221,7 @@ export async function finishSwitch(
     results.push(likely === undefined ? `replicated to ${job.target}` : { warning });
   }
   // The timer tries again, and reports what keeps failing.
-  await obstacleOf(() => driver.tidy(cluster, change.guest));
+  await obstacleOf(() => driver.zfsUpkeep.tidy(cluster, change.guest));
   await endSwitch(cluster, change.guest);
   return results;
 }

@@ -245,8 +245,8 @@ async function prepare(
     const away = records.filter(
       ({ guest, stage }) => stage === "away" && guests.some(({ id }) => id === guest),
     );
-    await driver.protect(node, away).catch(async () => {
-      for (const record of away) await driver.protect(node, [record]).catch(failFor(record.guest));
+    await driver.zfsGuard.protect(node, away).catch(async () => {
+      for (const record of away) await driver.zfsGuard.protect(node, [record]).catch(failFor(record.guest));
     });
     return guests.filter(({ id }) => !failures.has(id)).map((guest) => ({ guest, node }));
   } catch (error) {

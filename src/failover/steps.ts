@@ -369,7 +369,7 @@ function endImports(
     title: `stop any unfinished replication runs from ${formatNames({ names: nodes })}`,
     usually: "usually 2 s",
     do: async () => {
-      await Promise.all(remaining.map((one) => driver.endTransfers(cluster, one, guests)));
+      await Promise.all(remaining.map((one) => driver.zfsGuard.endTransfers(cluster, one, guests)));
       return joinResults("no unfinished runs remain", ...(await syncAll(remaining)));
     },
   };

@@ -10,7 +10,7 @@ import { driver } from "../storage/disks.ts";
 import { bytesOf } from "../storage/replicas.ts";
 import { SNAPSHOT_BYTES } from "../storage-tools/pool.ts";
 import { poolOf } from "../storage-tools/volume-names.ts";
-import { formatGivingWay, type Intake, makeIntake, planIntake, waysOn } from "../versions/intake.ts";
+import { formatGivingWay, type Intake, makeIntake, waysOn } from "../versions/intake.ts";
 import type { Migration } from "./plan.ts";
 import { intakeOf } from "./space.ts";
 
@@ -38,7 +38,7 @@ export async function spaceNotes(cluster: Cluster, migrations: readonly Migratio
       notes.push(
         `This takes up to ${taken} in ${poolTitle(target.name, pool)}, which has ${size(pool.freeBytes)} free.`,
       );
-    notes.push(...formatGivingWay(target.name, await planIntake(cluster, intake)));
+    notes.push(...formatGivingWay(target.name, await driver.planRoom(cluster, intake)));
   }
   const unknown = migrations.flatMap(({ guest, space }) =>
     space?.isIncomplete

@@ -209,7 +209,7 @@ export async function endFailback(
   const config = await cluster.config();
   const guest = await readSetup(viewFrom(target, config, id), id);
   // Until now the guest might have gone back without its disks, which would then have been unprotected.
-  if (failback) await driver.reattach(target, datasetsIn(config, guest));
+  if (failback) await driver.zfsGuard.reattach(target, datasetsIn(config, guest));
   if (failback) await restoreUid(cluster, guest, target);
   await (failback ? endRecords : markFailedBack)(cluster, guest);
 }

@@ -182,7 +182,7 @@ async function migrateGuest(
   const repaired =
     migration.wiring && !failback ? "its cards are on the right bridges" : "nothing to restore";
   if (!isOnTarget) {
-    await driver.keepBases(target, await readFailovers(cluster.here, guest.id));
+    await driver.zfsGuard.keepBases(target, await readFailovers(cluster.here, guest.id));
     await unlessFull(cluster, migration, () => makeRoomFor(cluster, migration));
     await removeOldCloudInit(cluster, guest, target, migration.fullCopy?.wayHome?.landings);
     await forgetOrigin(cluster, guest);

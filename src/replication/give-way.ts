@@ -159,7 +159,7 @@ async function awaitsSaving(cluster: Cluster, config: ClusterConfig, sync: Initi
   const difference = await driver.compare(sides, scope, guest);
   if (typeof difference === "string" || "stranded" in difference || !difference.hasData) return false;
   if (!(await readOpenFailovers(here, guest.id)).some(({ fromNode }) => fromNode === here.name)) {
-    await driver.protect(here, [scope], "once");
+    await driver.zfsGuard.protect(here, [scope], "once");
     await startComparison(here);
   }
   return true;

@@ -37,7 +37,6 @@ import { propertiesOf } from "../storage/properties.ts";
 import type { Replica, ReplicaFacts } from "../storage/replicas.ts";
 import { assertHasSystemDisk } from "../storage/replicated-guest.ts";
 import { thinPart } from "../storage/thin/part.ts";
-import { planIntake } from "../versions/intake.ts";
 import { enqueue, readQueue } from "./queue.ts";
 
 export interface SyncSettings extends Pick<InitialSync, "target" | "limitMbit" | "schedule"> {
@@ -342,7 +341,7 @@ export async function assertTargetCapacity(
   const needs = guests.flatMap(targetNeeds);
   const usages = new Map(guests.flatMap(({ onTarget }) => [...onTarget]));
   if (!findShortage(usages, needs)) return;
-  const lacks = await planIntake(cluster, { node: target, purpose: "replica", needs });
+  const lacks = await driver.planRoom(cluster, { node: target, purpose: "replica", needs });
   const doPointsSuffice = lacks.length > 0 && lacks.every(({ decision }) => decision.verdict === "free");
   if (!doPointsSuffice) assertCapacity(target, usages, needs);
 }

@@ -49,7 +49,7 @@ export async function runScheduledPoints(unguarded: Cluster): Promise<void> {
   if (isQuiet) {
     const read = async () => readGuests(await cluster.config(), node, cluster.here);
     const failure = await obstacleOf(() =>
-      driver.keepUp(cluster, node, read, duties.retention !== undefined),
+      driver.zfsUpkeep.keepUp(cluster, node, read, duties.retention !== undefined),
     );
     if (failure) console.log(`The space on ZFS could not be looked after: ${reasonOf(failure)}`);
   }
@@ -72,10 +72,12 @@ async function tidy(cluster: Cluster, known: PointGuest): Promise<void> {
   const cause = await runTask(cluster, known.id, "prune", async () => {
     const guest = await readAgain(cluster, known);
     if (!guest) return undefined;
-    if (await driver.isUntidy(cluster, guest, guest.onDisks)) {
+    if (await driver.zfsUpkeep.isUntidy(cluster, guest, guest.onDisks)) {
       const obstacle = (await guestObstacle(cluster, guest)) ?? (await nodeObstacle(cluster));
       if (obstacle !== undefined) return waiting(obstacle);
-      await routinely("the replicas have caught up with a restore", () => driver.tidy(cluster, guest.id));
+      await routinely("the replicas have caught up with a restore", () =>
+        driver.zfsUpkeep.tidy(cluster, guest.id),
+      );
     }
     return waiting(await prune(cluster, guest, retentionIn(await readSettings(cluster.here))));
   });

@@ -15,7 +15,7 @@ import type { DataSwitch } from "../state/records/switches.ts";
 import { unswitchedOf } from "../state/records/switches.ts";
 import { isThin, withoutThin } from "../storage-tools/volume-names.ts";
 import { inOrder } from "./advice.ts";
-import type { Driver, Inventory } from "./driver.ts";
+import type { Driver, Inventory, SpaceRequest } from "./driver.ts";
 import { runJob } from "./replicas.ts";
 import type { ReplicatedGuest } from "./replicated-guest.ts";
 import { readReplicatedGuest } from "./replicated-guest.ts";
@@ -27,8 +27,9 @@ import { findLeftOver } from "./thin/unreplicated.ts";
 import { verifyReplica } from "./thin/verify.ts";
 import type { Sides } from "./unreplicated.ts";
 import type { Scope } from "./volume.ts";
-import { onlyOnZfs, zfsDriver as zfs } from "./zfs/driver.ts";
+import { zfsDriver as zfs, zfsGuard, zfsUpkeep } from "./zfs/driver.ts";
 import { rebaseReplicas, updateReplica } from "./zfs/exchange.ts";
+import { stopSyncing } from "./zfs/sync/remove.ts";
 
 export { readLogicalBytes } from "../storage-tools/zfs/datasets.ts";
 export { transferLimitPart } from "./zfs/job-rates.ts";
@@ -58,6 +59,20 @@ const routed: Driver = {
     );
     return sets.map((_, index) => found.reduce((sum, bytes) => sum + (bytes[index] ?? 0), 0));
   },
+  planRoom: (cluster, request) =>
+    gathered(
+      request.needs.map(({ dataset }) => dataset),
+      (one) => one.planRoom(cluster, partOf(request, one)),
+    ),
+  async makeRoom(cluster, request) {
+    for (const one of [zfs, thin]) {
+      const own = partOf(request, one);
+      const short = own.needs.length > 0 ? await one.makeRoom(cluster, own) : [];
+      // No more points give way to a request that has failed.
+      if (short.length > 0) return short;
+    }
+    return [];
+  },
 
   create: (node, volume, bytes) => driverOf(volume).create(node, volume, bytes),
   clone: (node, content, ...rest) => driverOf(content.volume).clone(node, content, ...rest),
@@ -79,6 +94,11 @@ const routed: Driver = {
   },
   async discard(cluster, change) {
     for (const [one, own] of splitSwitch(change)) await one.discard(cluster, own);
+  },
+  async discardedWith(cluster, change) {
+    return (
+      await Promise.all(splitSwitch(change).map(([one, own]) => one.discardedWith(cluster, own)))
+    ).flat();
   },
   async gather(cluster, change, ...rest) {
     for (const [one, own] of splitSwitch(change)) await one.gather(cluster, own, ...rest);
@@ -151,9 +171,11 @@ const routed: Driver = {
 /** The only way from a feature to the disks of any guest. */
 export const driver = {
   ...routed,
-  ...onlyOnZfs,
+  zfsGuard,
+  zfsUpkeep,
   /** Runs a job to its end. Throws E_COPY_FAILED, or E_COPY_ROOM if a move does not fit into a thin pool. */
   sync: runJob,
+  stopSyncing,
   /** This follows `exchange`. On LVM-thin, the next sync builds on the same base as before. */
   async rebase(cluster: Cluster, change: DataSwitch): Promise<void> {
     if (splitSwitch(change).some(([one]) => one === zfs)) await rebaseReplicas(cluster, change);
@@ -197,6 +219,10 @@ async function gathered<T>(
     return own.length > 0 ? [...(await ask(one, own))] : [];
   });
   return (await Promise.all(answers)).flat();
+}
+
+function partOf(request: SpaceRequest, one: Driver): SpaceRequest {
+  return { ...request, needs: request.needs.filter(({ dataset }) => driverOf(dataset) === one) };
 }
 
 function poolsOf({ pools = [], otherPools = [] }: Scope): string[] {

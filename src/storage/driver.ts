@@ -4,7 +4,8 @@
  * properties.ts says what each can do, and test/unit/storage/contract.ts checks a driver.
  *
  * Features use `driver` of disks.ts, which chooses thin/ for a volume that is named "lvmthin:STORAGE/LV", and zfs/ for
- * the others. tailmox sends a guest's data to another node only through `withAdmission` (admission/).
+ * the others. What only ZFS needs is in `driver.zfsGuard` and `driver.zfsUpkeep` (zfs/driver.ts). tailmox sends a guest's
+ * data to another node only through `withAdmission` (admission/).
  */
 
 import type { Cluster } from "../cluster/cluster.ts";
@@ -15,6 +16,7 @@ import type { GuestConfig } from "../pve/guests/config.ts";
 import type { GuestSetup } from "../pve/guests/guest.ts";
 import type { ClusterConfig, PveNode } from "../pve/nodes.ts";
 import type { ReplicaId } from "../pve/replication/jobs.ts";
+import type { Decision, Holding, Purpose } from "../space/decide.ts";
 import type { Failover, SavedDisk } from "../state/records/failovers.ts";
 import type { InitialSync } from "../state/records/initial-syncs.ts";
 import type { DataSwitch, DiskSwitch } from "../state/records/switches.ts";
@@ -45,6 +47,10 @@ export interface Driver {
   footprint(cluster: Cluster, node: PveNode, measureWithinMs?: number): Promise<FootprintItem[]>;
   /** For each set, the bytes that deleting all of it would free. On LVM-thin, a call can take minutes. */
   freed(node: Reader, sets: readonly (readonly Copy[])[], withinMs?: number): Promise<number[]>;
+  /** The pools into which a request does not fit as they are. It only reads. Throws E_COPY_ROOM if a pool is damaged. */
+  planRoom(cluster: Cluster, request: SpaceRequest): Promise<ShortPool[]>;
+  /** Deletes the points that give way, and returns the pools that still lack room. A thin pool throws E_COPY_ROOM instead. */
+  makeRoom(cluster: Cluster, request: SpaceRequest): Promise<ShortPool[]>;
 
   /** Makes a writable volume with that content. Returns false if the content is gone. */
   clone(node: PveNode, content: Copy, volume: string, isContainer?: boolean): Promise<boolean>;
@@ -63,6 +69,8 @@ export interface Driver {
   switchNeeds(cluster: Cluster, change: DataSwitch): Promise<SwitchNeeds>;
   /** Permanently frees the space of the stopped guest's present state, so that the point fits. */
   discard(cluster: Cluster, change: DataSwitch): Promise<void>;
+  /** The scheduled points and the owner's snapshots that `discard` would destroy. */
+  discardedWith(cluster: Cluster, change: DataSwitch): Promise<DiskSnapshot[]>;
   /** Sends saved data to the guest's node, while the guest still runs. src/failover/make-live.ts has the other steps. */
   gather(
     cluster: Cluster,
@@ -132,6 +140,25 @@ export interface Driver {
   turnIntoReplica(sides: Sides, failover: Failover): Promise<void>;
   /** Makes whole volumes the saved data of a record, without copying them. */
   setAside(node: PveNode, record: SavedScope, volumes: readonly string[]): Promise<void>;
+}
+
+export interface SpaceRequest {
+  readonly node: string;
+  readonly purpose: Purpose;
+  /** A volume need not exist yet. What is freed before the rest arrives counts as a negative need. */
+  readonly needs: readonly SpaceNeed[];
+  /** The guest for which the claim is made. */
+  readonly guest?: string | undefined;
+  /** The GUIDs of the snapshots that must stay, such as those that are being restored. */
+  readonly spared?: readonly string[];
+  /** The guests whose next sync these needs are. */
+  readonly incoming?: readonly string[] | undefined;
+}
+
+/** A pool into which a request does not fit as it is. */
+export interface ShortPool<T extends Holding = Holding> {
+  readonly pool: PoolSpace;
+  readonly decision: Exclude<Decision<T>, { readonly verdict: "go" }>;
 }
 
 /** The space that a switch takes on its node. */

@@ -4,7 +4,8 @@ import type { Cluster } from "../cluster/cluster.ts";
 import { obstacleOf } from "../errors.ts";
 import type { RestoreTarget, Space } from "../pve/guests/backup-target.ts";
 import { datasetIn } from "../pve/guests/storage.ts";
-import { formatGivingWay, freedByPoints, type Intake, makeIntake, planIntake } from "./intake.ts";
+import { driver } from "../storage/disks.ts";
+import { formatGivingWay, freedByPoints, type Intake, makeIntake } from "./intake.ts";
 
 async function nameIn(cluster: Cluster, storage: string): Promise<string | undefined> {
   return datasetIn((await cluster.config()).storages, `${storage}:backup`);
@@ -40,7 +41,7 @@ async function intakeOf(cluster: Cluster, node: string, storage: string, bytes: 
   if (dataset === undefined || bytes === 0) return undefined;
   for (const purpose of ["command", "rescue"] as const) {
     const intake: Intake = { node, purpose, needs: [{ dataset, bytes }] };
-    const lacks = await planIntake(cluster, intake).catch(() => []);
+    const lacks = await driver.planRoom(cluster, intake).catch(() => []);
     if (lacks.length === 0) return undefined;
     if (lacks.every(({ decision }) => decision.verdict === "free")) return { intake, lacks };
   }

@@ -5,72 +5,26 @@ import type { Cluster } from "../cluster/cluster.ts";
 import { freeUpAdvice, poolTitle, RoomError, type SpaceNeed } from "../cluster/storages/space.ts";
 import { UserError } from "../errors.ts";
 import { counted, size, utcTime } from "../format.ts";
-import { type Decision, type Holding, type Purpose, type Shortage, shortageOf } from "../space/decide.ts";
+import { type Purpose, type Shortage, shortageOf } from "../space/decide.ts";
 import { percentOf } from "../space/limits.ts";
 import { formatSavedData, nameOf } from "../state/records/failovers.ts";
 import { deletionCommand } from "../state/records/saved-space.ts";
 import { driver } from "../storage/disks.ts";
-import { asPool } from "../storage/thin/holdings.ts";
-import { findSnapshot } from "../storage/thin/inventory.ts";
-import { readThin, type ThinNode } from "../storage/thin/pools.ts";
-import { assertPlanned, makeRoom, planRoom } from "../storage/thin/thin-space.ts";
-import { type PoolSpace, SNAPSHOT_BYTES, type Usages } from "../storage-tools/pool.ts";
-import { isThin, poolOf } from "../storage-tools/volume-names.ts";
+import type { ShortPool, SpaceRequest } from "../storage/driver.ts";
+import { SNAPSHOT_BYTES, type Usages } from "../storage-tools/pool.ts";
+import { poolOf } from "../storage-tools/volume-names.ts";
 import { readSavedSpace } from "./cost.ts";
 import { readVersions } from "./list.ts";
 
-export interface Intake {
-  readonly node: string;
+export interface Intake extends SpaceRequest {
   readonly purpose: Extract<Purpose, "command" | "rescue" | "test" | "replica" | "backup">;
-  /** What is freed before the rest arrives counts as a negative need. */
-  readonly needs: readonly SpaceNeed[];
-  /** The GUIDs of the snapshots that the command uses. */
-  readonly spared?: readonly string[];
-  /** The guests whose next sync these needs are. */
-  readonly incoming?: readonly string[];
-}
-
-/** A pool into which an intake does not fit as it is. */
-interface Lack {
-  readonly pool: PoolSpace;
-  readonly decision: Exclude<Decision<Holding>, { readonly verdict: "go" }>;
-}
-
-/** It changes nothing. Throws E_COPY_ROOM if a thin pool is beyond the help of deleting. */
-export async function planIntake(cluster: Cluster, intake: Intake): Promise<Lack[]> {
-  const lacks: Lack[] = await driver.planRoom(cluster, onZfs(intake));
-  if (!intake.needs.some(({ dataset }) => isThin(dataset))) return lacks;
-  const node = await cluster.node(intake.node);
-  const plans = await planRoom(node, ...onThin(intake, await readThin(node)));
-  assertPlanned(
-    node.name,
-    plans.filter(({ pool }) => pool.health !== "ok" && pool.health !== "full"),
-  );
-  for (const { storage, pool, decision } of plans)
-    if (decision.verdict !== "go")
-      lacks.push({ pool: { ...asPool(pool), name: storage, guests: [], fullVolumes: [] }, decision });
-  return lacks;
-}
-
-function onZfs({ spared = [], ...intake }: Intake): Parameters<typeof driver.planRoom>[1] {
-  return { ...intake, spare: ({ copies }) => copies.some(({ snapshot }) => spared.includes(snapshot.guid)) };
-}
-
-function onThin({ needs, purpose, spared = [] }: Intake, thin: ThinNode) {
-  const claim = {
-    purpose,
-    spared: spared.flatMap((guid) => findSnapshot(thin, guid) ?? []),
-    // A storage has no aliases before the first sync.
-    poolOf: ({ pools }: ThinNode, name: string) => pools.get(dirname(name)),
-  };
-  return [needs.filter(({ dataset }) => isThin(dataset)), claim, thin] as const;
 }
 
 /** What the restore points in a volume's pool would free together. Measuring may take a while, so ask only a short pool. */
 export async function freedByPoints(cluster: Cluster, node: string, dataset: string): Promise<number> {
   // No pool has that much, so the decision says what is still missing when everything has given way.
   const claim = { purpose: "replica", bytes: 1e15 } as const;
-  const [lack] = await planIntake(cluster, { node, ...claim, needs: [{ dataset, bytes: claim.bytes }] });
+  const [lack] = await driver.planRoom(cluster, { node, ...claim, needs: [{ dataset, bytes: claim.bytes }] });
   const before = lack && shortageOf(lack.pool, claim);
   return before ? Math.max(0, before.missingBytes - lack.decision.shortage.missingBytes) : 0;
 }
@@ -107,26 +61,22 @@ export interface Wording {
 
 /** Returns what the plan has to say about the points that give way. Throws E_COPY_ROOM if that would not be enough. */
 export async function assertIntake(cluster: Cluster, intake: Intake, wording: Wording): Promise<string[]> {
-  const lacks = await planIntake(cluster, intake);
+  const lacks = await driver.planRoom(cluster, intake);
   await refuseWaiting(cluster, intake, lacks, wording);
   return formatGivingWay(intake.node, lacks);
 }
 
 /** Checks again, and deletes the points that give way. Throws E_COPY_ROOM. */
 export async function makeIntake(cluster: Cluster, intake: Intake, wording: Wording): Promise<void> {
-  const lacks = await planIntake(cluster, intake);
+  const lacks = await driver.planRoom(cluster, intake);
   await refuseWaiting(cluster, intake, lacks, wording);
-  if (lacks.some(({ pool }) => !isThin(pool.name)))
-    await refuseWaiting(cluster, intake, await driver.makeRoom(cluster, onZfs(intake)), wording);
-  if (!lacks.some(({ pool }) => isThin(pool.name))) return;
-  const node = await cluster.node(intake.node);
-  await makeRoom(node, ...onThin(intake, await readThin(node)));
+  if (lacks.length > 0) await refuseWaiting(cluster, intake, await driver.makeRoom(cluster, intake), wording);
 }
 
 async function refuseWaiting(
   cluster: Cluster,
   { node, purpose }: Intake,
-  lacks: readonly Lack[],
+  lacks: readonly ShortPool[],
   wording: Wording,
 ) {
   const lack = lacks.find(({ decision }) => decision.verdict === "wait");
@@ -180,7 +130,7 @@ async function savedWays(cluster: Cluster, node: string, pool: string, needed: s
     });
 }
 
-export function formatGivingWay(node: string, lacks: readonly Lack[]): string[] {
+export function formatGivingWay(node: string, lacks: readonly ShortPool[]): string[] {
   return lacks.flatMap(({ pool, decision }) => {
     const start = `!! To make room, ${poolTitle(node, pool)}`;
     if (decision.verdict === "wait") return `${start} may give up all of its restore points.`;

@@ -18,7 +18,7 @@ import { isThin } from "../storage-tools/volume-names.ts";
  */
 
 export async function protectLeftDisks(config: ClusterConfig, guest: string, node: PveNode): Promise<void> {
-  await driver.leave(node, await readLeftDatasets(config, guest, node.name));
+  await driver.zfsGuard.leave(node, await readLeftDatasets(config, guest, node.name));
 }
 
 /**

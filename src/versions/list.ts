@@ -91,7 +91,7 @@ export async function readVersions(
   for (const one of await listPointConfigs(here))
     if (ids.includes(one.guest)) stored.set(`${one.guest} ${one.point}`, await readSavedConfig(here, one));
   // A failover must not depend on this record. The part that writes it reports it if it is damaged.
-  const kept = await driver.readKept(cluster).catch(() => new Map<string, KeptPoint>());
+  const kept = await driver.zfsUpkeep.readKept(cluster).catch(() => new Map<string, KeptPoint>());
   const seen: Seen = { stored, kept, config, nodes: inventory.nodes };
   const found = ids.map(async (id) => {
     const guest = guests.get(id);

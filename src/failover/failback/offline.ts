@@ -175,7 +175,7 @@ async function retireCopy(cluster: Cluster, returning: Returning): Promise<void>
   if (await cluster.guests.isRunning(node, guest))
     await cluster.guests.shutdown(node, guest, { timeoutS: startupOf(guest).downS, force: true });
   if (await cluster.guests.isRunning(node, guest)) throw outdated(returning, `it still runs on ${home}`);
-  await driver.protect(node, [{ guest: id, pools: [...guest.pools] }]).catch(unlessOutOfSpace);
+  await driver.zfsGuard.protect(node, [{ guest: id, pools: [...guest.pools] }]).catch(unlessOutOfSpace);
 }
 
 async function assertStillAway(cluster: Cluster, returning: Returning): Promise<Failover> {

@@ -182,7 +182,7 @@ async function deleteData(cluster: Cluster, failover: FailoverRecord, data: Fail
   await driver.delete(cluster, copiesOf(data));
   for (const volid of oldDisksOf(data)) await freeVolume(await cluster.node(failover.fromNode), volid);
   const freed = { ...failover, savedDisks: await unneededOrigins(cluster, failover) };
-  for (const host of nodes) await driver.keepBases(host, [freed], "release");
+  for (const host of nodes) await driver.zfsGuard.keepBases(host, [freed], "release");
 }
 
 /** Two sets of saved data may have the same origin snapshot. */

@@ -57,7 +57,7 @@ export async function comparePass(cluster: Cluster): Promise<HeldGuest[] | undef
   if (members && !members.cluster && (await here.text(LOCAL_CONF)) === undefined) {
     for (const [guest, own] of toCompare)
       await because("nothing replicates to a standalone host", () =>
-        driver.release(here, { guest, pools: own }),
+        driver.zfsGuard.release(here, { guest, pools: own }),
       );
     return undefined;
   }

@@ -106,8 +106,8 @@ async function releaseOwn(
     if ((await readOwner(peer, id)) !== node.name || !(await cluster.replication.isIdle(peer, id, 0)))
       return waiting(`${name} still treats the guest as its own`);
   }
-  await driver.endTransfers(cluster, node, [id]);
-  await driver.release(node, scope);
+  await driver.zfsGuard.endTransfers(cluster, node, [id]);
+  await driver.zfsGuard.release(node, scope);
   return undefined;
 }
 
@@ -132,7 +132,9 @@ async function compare(
   const outcome = mayStop ? await stopSecondInstance(cluster, node, guest) : "off";
   const ranTwice = outcome === "stopped";
   // On a full pool, the record that disables the job is the only protection left.
-  await driver.protect(node, [scope], keepsRunning(outcome) ? "once" : undefined).catch(unlessOutOfSpace);
+  await driver.zfsGuard
+    .protect(node, [scope], keepsRunning(outcome) ? "once" : undefined)
+    .catch(unlessOutOfSpace);
   await protectLeftDisks(config, guest, node);
 
   const difference = await driver.compare({ cluster, config, failed: node, home }, scope, setup);
@@ -148,7 +150,7 @@ async function compare(
     const move =
       home && job && propertiesOf(job.kind).hasProxmoxJobs ? await findMove(home, node) : undefined;
     if (move) return waiting(move.message);
-    await driver.release(node, scope);
+    await driver.zfsGuard.release(node, scope);
     // A run that failed at the hold, or while the node was off, would otherwise be retried only after up to 30 minutes.
     if (job) await syncSoon(cluster, job, "if it has failed");
     return undefined;

@@ -16,7 +16,7 @@ import { driver } from "../../storage/disks.ts";
 export function startRound(checked: Cluster): Cluster {
   const cluster = untilMembershipChanges(checked);
   const nodes = new Map<string, Promise<PveNode>>();
-  const listingOnce = driver.listingOnce();
+  const listingOnce = driver.zfsGuard.listingOnce();
   let homes: ReadonlyMap<string, string> | undefined;
   let sinceMs = clock.monotonic();
   const forget = () => {

@@ -168,7 +168,7 @@ async function stopAndProtect(cluster: Cluster, failed: PveNode, failover: Failo
     outcome === "stopped" || failover.stage === "away" || failover.obstacle?.kind === "instance runs";
   const how = keepsRunning(outcome) ? "once" : mayHaveWritten ? undefined : "quick";
   // `saveChanges` deals with a pool that has no space for this.
-  await driver.protect(failed, [failover], how).catch(unlessOutOfSpace);
+  await driver.zfsGuard.protect(failed, [failover], how).catch(unlessOutOfSpace);
   return outcome;
 }
 
@@ -256,7 +256,7 @@ async function restoreReplication(sides: Sides, batch: Batch, failover: Failover
   await batch.sync();
   if (failover.savedDisks.length > 0)
     for (const node of await onlineNodesOf(cluster, config, failover))
-      await driver.keepBases(node, [failover]);
+      await driver.zfsGuard.keepBases(node, [failover]);
   await driver.turnIntoReplica(sides, failover);
   if (failover.savedDisks.length > 0 && (await isProtected(failed, failover))) {
     // After a failed rollback, the data that was sent looks new. Saving it in place needs neither a copy nor a rollback.
@@ -297,12 +297,12 @@ async function close(
     const pending = mustCompare ? await reconcile(cluster, config, node, guest, pools, failover) : undefined;
     if (pending?.state === "waiting") return;
     if (pending?.record) await openRecords(cluster, [pending.record]);
-    if (!mustCompare && node.name === failover.fromNode) await driver.release(node, failover);
+    if (!mustCompare && node.name === failover.fromNode) await driver.zfsGuard.release(node, failover);
   }
   const others = await readOthers();
   const isLast = !others.some(isOpen);
-  if (home && isLast) await driver.release(home, failover);
-  if (home) await driver.keepBases(home, others);
+  if (home && isLast) await driver.zfsGuard.release(home, failover);
+  if (home) await driver.zfsGuard.keepBases(home, others);
   await locateLeftDisks(cluster, config, failover);
   await returnAfterFailover(cluster, [failover]);
   await rememberIfOff(cluster, config, failover);
@@ -355,7 +355,7 @@ async function resumeOtherJobs(cluster: Cluster, failovers: readonly Failover[])
       const [live, volumes] = await Promise.all([read(source), read(target)]);
       if ([...live.values()].some((original) => volumes.get(original.name)?.isAheadOf(original))) return;
       const own = records.filter(({ guest }) => guest === failover.guest);
-      await driver.keepBases(await cluster.node(source), own);
+      await driver.zfsGuard.keepBases(await cluster.node(source), own);
       ready.push(job);
     } catch (error) {
       console.error(`job ${id}: ${reasonOf(error)}`);

@@ -73,7 +73,7 @@ export async function planDiscard(cluster: Cluster, failover: FailoverRecord, na
 async function readWaiting(cluster: Cluster, failover: FailoverRecord) {
   const home = await cluster.node(ownerOf(await cluster.config(), failover.guest));
   const failed = await cluster.node(failover.fromNode);
-  return { home, failed, waiting: await driver.readWaiting(failed, home, failover) };
+  return { home, failed, waiting: await driver.zfsGuard.readWaiting(failed, home, failover) };
 }
 
 function hasMovedOn({ guest, fromNode }: FailoverRecord): UserError {

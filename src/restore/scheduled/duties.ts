@@ -66,7 +66,7 @@ export async function readDuties(cluster: Cluster, node: string, settings: Setti
 
 /** A replica that cannot be read is left for the unit to report. */
 async function isUntidy(cluster: Cluster, guest: PointGuest, retention: Retention | undefined) {
-  if (await driver.isUntidy(cluster, guest, guest.onDisks)) return true;
+  if (await driver.zfsUpkeep.isUntidy(cluster, guest, guest.onDisks)) return true;
   return findPrunable(cluster, guest, retention).then(
     ({ length }) => length > 0,
     () => true,

@@ -72,7 +72,7 @@ function unwantedOf(guest: PointGuest, retention: Retention | undefined): Schedu
 /** What can be deleted now. It asks no other node while there is no candidate. */
 export async function findPrunable(cluster: Cluster, guest: PointGuest, retention: Retention | undefined) {
   const unwanted = unwantedOf(guest, retention);
-  const kept = unwanted.length > 0 ? (await driver.readKept(cluster)).get(guest.id) : undefined;
+  const kept = unwanted.length > 0 ? (await driver.zfsUpkeep.readKept(cluster)).get(guest.id) : undefined;
   const points = unwanted.filter(({ name }) => name !== kept?.point);
   return withoutNeeded(cluster, guest, points, retention && totalOf(retention));
 }

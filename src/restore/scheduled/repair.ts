@@ -27,7 +27,7 @@ interface Damage {
 export async function findDamage(cluster: Cluster, guest: PointGuest): Promise<Damage | undefined> {
   const deleting = guest.snapshots.filter(({ state }) => state === "delete");
   const isObstructed = async ({ name }: GuestSnapshot) =>
-    driver.obstructs(cluster.here, volumesAt(await cluster.config(), guest, name), name);
+    driver.zfsUpkeep.obstructs(cluster.here, volumesAt(await cluster.config(), guest, name), name);
   const leftovers: GuestSnapshot[] = [];
   for (const one of deleting) if (await isObstructed(one)) leftovers.push(one);
   const hasLock = guest.settings.get("lock") === "snapshot-delete";
@@ -45,7 +45,7 @@ export async function repair(cluster: Cluster, known: PointGuest): Promise<strin
   const attempt = async (work: () => Promise<void>) => errors.push(await obstacleOf(work));
   for (const { name } of damage.leftovers)
     await attempt(async () =>
-      driver.clearSnapshot(cluster.here, volumesAt(await cluster.config(), guest, name), name),
+      driver.zfsUpkeep.clearSnapshot(cluster.here, volumesAt(await cluster.config(), guest, name), name),
     );
   if (damage.hasLock) await attempt(() => cluster.guests.unlock(cluster.here, guest));
   // Proxmox would forget a snapshot that a disk still has, and nothing would ever free its space.

@@ -80,7 +80,12 @@ export async function readSpaceDuty(
   retention: Retention | undefined,
 ): Promise<{ readonly hasWork: boolean; readonly problems: readonly Problem[] }> {
   try {
-    const { hasWork, runs } = await driver.planUpkeep(cluster, node, guests, retention !== undefined);
+    const { hasWork, runs } = await driver.zfsUpkeep.planUpkeep(
+      cluster,
+      node,
+      guests,
+      retention !== undefined,
+    );
     return { hasWork, problems: runs.flatMap((run) => problemOfRun(node, run) ?? []) };
   } catch (error) {
     if (!(error instanceof UserError) || error.code === "E_INTERRUPTED") throw error;

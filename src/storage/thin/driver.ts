@@ -20,6 +20,7 @@ import { freedOnThin } from "./freed.ts";
 import { gatherVolumes } from "./gather.ts";
 import { listThinVolumes, versionDisksIn } from "./inventory.ts";
 import { versionsIn } from "./layout.ts";
+import { thinRoom } from "./make-room.ts";
 import { readScope, readThin } from "./pools.ts";
 import { discardSync, planRemoval, renumber } from "./remove.ts";
 import { withFollowedNames } from "./renamed.ts";
@@ -54,6 +55,7 @@ export const thinDriver: Driver = {
   space: readSpace,
   footprint: thinFootprint,
   freed: freedOnThin,
+  ...thinRoom,
   create: createVolume,
   clone: cloneVolume,
   isCloned: isClonedVolume,
@@ -64,6 +66,8 @@ export const thinDriver: Driver = {
   switchNeeds,
   gather: gatherVolumes,
   discard: discardPresent,
+  // No snapshot depends on the present state.
+  discardedWith: async () => [],
   exchange: exchangeVolumes,
   // A scheduled point is a version like that of a sync. Nothing depends on it, and it is in the way of nothing.
   async snapshots(node, volumes) {

@@ -42,6 +42,8 @@ export const zfsDriver: Driver = {
   space: readPools,
   footprint,
   freed: freedOnZfs,
+  planRoom,
+  makeRoom,
   create: (node, volume, bytes) => node.zfs.createVolume(volume, bytes),
   clone: cloneDataset,
   isCloned: isClonedDataset,
@@ -52,6 +54,7 @@ export const zfsDriver: Driver = {
   switchNeeds,
   gather: gatherSaved,
   discard: discardPresent,
+  discardedWith,
   exchange: exchangeDisks,
   ...zfsPoints,
   readReplica,
@@ -76,30 +79,33 @@ export const zfsDriver: Driver = {
   },
 };
 
-/** Each of these passes over the volumes on other storages, so a feature calls it for any guest. */
-export const onlyOnZfs = {
-  // Proxmox's job overwrites and deletes volumes.
+/**
+ * Proxmox's job overwrites and deletes volumes without asking, and this keeps it from those that a failover has left on a
+ * node. A sync on LVM-thin never writes to a disk. Each method passes over other storages, so it is called for any guest.
+ */
+export const zfsGuard = {
   protect: addBarriers,
   release: deleteBarriers,
   keepBases: holdOrigins,
   leave: hideSnapshots,
   reattach: restoreSnapshotNames,
   endTransfers,
-  // Snapshots and clones depend on each other.
-  obstructs,
-  clearSnapshot,
-  discardedWith,
-  /** Whether `tidy` has work, which has had to wait for all replicas. */
-  isUntidy: async (...args: Parameters<typeof readyTwins>) => (await readyTwins(...args)).length > 0,
-  tidy: swapTwins,
-  // Both nodes have the same points, which give way together.
-  planRoom,
-  makeRoom,
+  readWaiting,
+  listingOnce,
+};
+
+/**
+ * Snapshots and clones depend on each other, and both nodes have the same points, so restore points need upkeep. On
+ * LVM-thin, tailmox-thin.service looks after the pools. These methods pass over other storages too.
+ */
+export const zfsUpkeep = {
   planUpkeep,
   keepUp,
   readKept: readKeptInForce,
-  // Saving data needs space, a volume can reserve it, and listing a pool is slow.
-  readWaiting,
+  obstructs,
+  clearSnapshot,
   reserve: reserveSpace,
-  listingOnce,
+  /** Whether `tidy` has work, which has had to wait for all replicas. */
+  isUntidy: async (...args: Parameters<typeof readyTwins>) => (await readyTwins(...args)).length > 0,
+  tidy: swapTwins,
 };

@@ -3,40 +3,32 @@
 import { dirname } from "node:path/posix";
 import { findHindrance } from "../../activity/read.ts";
 import type { Cluster } from "../../cluster/cluster.ts";
-import { poolTitle, type SpaceNeed } from "../../cluster/storages/space.ts";
+import { poolTitle } from "../../cluster/storages/space.ts";
 import { clock } from "../../host/clock.ts";
 import { routinely } from "../../host/unattended.ts";
 import { readSetup } from "../../pve/guests/guest.ts";
 import { lacksQuorum } from "../../pve/membership.ts";
 import { REPLICATION_S } from "../../pve/replication/replication.ts";
-import { type Decision, decideSpace, outranksHistory, type Purpose, shortageOf } from "../../space/decide.ts";
+import { decideSpace, outranksHistory, shortageOf } from "../../space/decide.ts";
 import { deleteSavedConfig } from "../../state/records/saved-configs.ts";
-import type { PoolSpace } from "../../storage-tools/pool.ts";
 import { isThin, poolOf } from "../../storage-tools/volume-names.ts";
 import { untilFreed } from "../../storage-tools/zfs/freed.ts";
 import { pointSnapshot } from "../../storage-tools/zfs/names.ts";
-import { type HeldPoint, type Place, readHoldings } from "./holdings.ts";
+import type { ShortPool, SpaceRequest } from "../driver.ts";
+import { type HeldPoint, readHoldings } from "./holdings.ts";
 import { readPoolsOf, readSnapshots } from "./list.ts";
 
-export interface RoomRequest extends Pick<Place, "node" | "incoming"> {
-  readonly purpose: Purpose;
-  /** What each volume is going to take. Those on LVM-thin are passed over, and a volume need not exist yet. */
-  readonly needs: readonly SpaceNeed[];
-  /** The guest for which the claim is made. */
-  readonly guest?: string | undefined;
-  /** The points that must stay, such as the one that is being restored. */
+/** The needs on LVM-thin are passed over. */
+export interface RoomRequest extends SpaceRequest {
+  /** Which points must stay besides `spared`. */
   readonly spare?: ((point: HeldPoint) => boolean) | undefined;
 }
 
-/** A pool into which a request does not fit as it is. */
-export interface ShortPool {
-  readonly pool: PoolSpace;
-  readonly decision: Exclude<Decision<HeldPoint>, { readonly verdict: "go" }>;
-}
-
 /** It only reads, and returns nothing if the request fits. The points are measured only in a pool that is short. */
-export async function planRoom(cluster: Cluster, request: RoomRequest): Promise<ShortPool[]> {
-  const { node, purpose, guest, incoming, spare } = request;
+export async function planRoom(cluster: Cluster, request: RoomRequest): Promise<ShortPool<HeldPoint>[]> {
+  const { node, purpose, guest, incoming, spare, spared = [] } = request;
+  const mustStay = (point: HeldPoint) =>
+    spare?.(point) || point.copies.some(({ snapshot }) => spared.includes(snapshot.guid));
   const needs = request.needs.filter(({ dataset }) => !isThin(dataset));
   if (needs.length === 0) return [];
   const host = await cluster.node(node);
@@ -47,7 +39,7 @@ export async function planRoom(cluster: Cluster, request: RoomRequest): Promise<
     );
     return new Map([...pools.values()].map((pool) => [pool.name, pool]));
   };
-  const short: ShortPool[] = [];
+  const short: ShortPool<HeldPoint>[] = [];
   for (const [name, seen] of await read()) {
     const own = needs.filter(({ dataset }) => dataset.startsWith(`${name}/`));
     const claim = { purpose, guest, bytes: own.reduce((sum, { bytes }) => sum + bytes, 0) };
@@ -63,7 +55,7 @@ export async function planRoom(cluster: Cluster, request: RoomRequest): Promise<
     const decision = decideSpace(
       pool,
       claim,
-      holdings.filter((one) => !spare?.(one)),
+      holdings.filter((one) => !mustStay(one)),
       clock.now(),
     );
     if (decision.verdict !== "go") short.push({ pool, decision });
@@ -75,13 +67,13 @@ export async function planRoom(cluster: Cluster, request: RoomRequest): Promise<
  * Deletes the points that `planRoom` names, and returns the pools that still lack room. A guest that is busy keeps its
  * points, and those of others go instead, unless the claim can wait.
  */
-export async function makeRoom(cluster: Cluster, request: RoomRequest): Promise<ShortPool[]> {
+export async function makeRoom(cluster: Cluster, request: RoomRequest): Promise<ShortPool<HeldPoint>[]> {
   const { node, purpose } = request;
   const busy = new Set<string>();
   for (;;) {
     const spare = (point: HeldPoint) => busy.has(point.guest) || request.spare?.(point) === true;
     const short = await planRoom(cluster, { ...request, spare });
-    const left: ShortPool[] = [];
+    const left: ShortPool<HeldPoint>[] = [];
     const known = busy.size;
     for (const { pool, decision } of short) {
       const points = decision.verdict === "free" ? decision.first : [];

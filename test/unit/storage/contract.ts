@@ -173,7 +173,7 @@ export function describeDriver(title: string, subject: Subject): void {
       expect(await driver.compare(sides, record, guest)).toMatchObject({ hasData: false });
       await driver.promote(cluster, failed, guest);
       for (const volume of volumes) subject.write(sim, volume, "unsent", "pve2");
-      await twice(() => driver.protect(failed, [record]));
+      await twice(() => driver.zfsGuard.protect(failed, [record]));
       await driver.turnIntoReplica(sides, record);
       await driver.sync(cluster, cluster.here, given.job).catch(() => undefined);
       expect(contents(volumes, "pve2")).toEqual(["unsent", "unsent"]);
@@ -183,7 +183,8 @@ export function describeDriver(title: string, subject: Subject): void {
       await twice(() => driver.saveChanges(sides, record, options));
       expect(await driver.saveChanges(sides, record, options)).toBeFalse();
       const savedDisks = await driver.listSaved([cluster.here, failed], record);
-      for (const node of [cluster.here, failed]) await driver.keepBases(node, [{ ...record, savedDisks }]);
+      for (const node of [cluster.here, failed])
+        await driver.zfsGuard.keepBases(node, [{ ...record, savedDisks }]);
       await twice(() => driver.turnIntoReplica(sides, { ...record, savedDisks }));
       await driver.sync(cluster, cluster.here, given.job);
       expect(contents(volumes, "pve2")).toEqual(["now", "now"]);

@@ -86,7 +86,7 @@ export async function clearStuckReplicas(
   const [setup, target] = await Promise.all([readSetup(config, guest), cluster.node(job.target)]);
   if (setup.home === target.name) return;
   // The command is going to take these holds, which are what keeps the job from deleting a replica.
-  await driver.keepBases(target, await readFailovers(cluster.here, guest));
+  await driver.zfsGuard.keepBases(target, await readFailovers(cluster.here, guest));
   const scope = { guest, otherPools: otherPoolsOf(config, []) };
   const read = async () => [...(await driver.volumesOf(target, scope)).values()];
   if (stuckReplicas(config, setup, await read()).length === 0 || !(await canCompare(target))) return;
@@ -118,7 +118,7 @@ function compareOn(cluster: Cluster, target: PveNode, scope: Scope, isStuck: boo
   return {
     title,
     async do() {
-      await driver.protect(target, [scope], "once");
+      await driver.zfsGuard.protect(target, [scope], "once");
       // The comparison looks only at replicas that have something to lose.
       if (isStuck) await noticeRestore(cluster, target, scope.guest, scope.otherPools ?? []);
       await target.change({ what: title, undo: "nothing" }, (writer) =>

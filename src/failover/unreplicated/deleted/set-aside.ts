@@ -52,7 +52,7 @@ export async function setAside(
   { volumes, cause }: Obsolete,
 ): Promise<void> {
   const names = volumes.map(({ name }) => name);
-  if (names.length > 0) await driver.endTransfers(cluster, node, [guest], names);
+  if (names.length > 0) await driver.zfsGuard.endTransfers(cluster, node, [guest], names);
   // A volume that was receiving its first stream no longer exists.
   const remaining = [...(await driver.read(node, names)).values()].filter(({ name }) => names.includes(name));
   if (remaining.length > 0) await begin(cluster, node.name, guest, { volumes: remaining, cause });

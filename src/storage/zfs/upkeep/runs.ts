@@ -24,12 +24,13 @@ import type { PoolSpace } from "../../../storage-tools/pool.ts";
 import { commonSnapshot, unsentBytes, writtenSince } from "../../../storage-tools/zfs/compare.ts";
 import { type Dataset, type Datasets, readSelected } from "../../../storage-tools/zfs/datasets.ts";
 import { jobPrefix, jobSnapshot, pointName } from "../../../storage-tools/zfs/names.ts";
+import type { ShortPool } from "../../driver.ts";
 import { readNodes } from "../../driver.ts";
 import { replicatedVolumes } from "../../names.ts";
 import type { HeldPoint } from "../holdings.ts";
 import { inForce, readKept } from "../kept.ts";
 import { readPoolsOf } from "../list.ts";
-import type { RoomRequest, ShortPool } from "../zfs-space.ts";
+import type { RoomRequest } from "../zfs-space.ts";
 import { atMostSince, DAY_MS, isMeasuredAgain, type ZfsGuest } from "./unusual.ts";
 
 export interface Run {

@@ -1,7 +1,6 @@
 import { expect, test } from "bun:test";
 import { RESTORE_POINTS } from "../../../../src/state/settings/keys.ts";
-import { driver } from "../../../../src/storage/disks.ts";
-import type { RoomRequest } from "../../../../src/storage/zfs/zfs-space.ts";
+import { makeRoom, planRoom, type RoomRequest } from "../../../../src/storage/zfs/zfs-space.ts";
 import { overwrite } from "../../../sim/churn.ts";
 import { blocksOfData } from "../../../sim/guest-writes.ts";
 import { freeBytesOn } from "../../../sim/pool-space.ts";
@@ -34,9 +33,9 @@ const request = (node: string, bytes: number): RoomRequest => ({
   needs: [{ dataset: DISK, bytes }],
 });
 const plan = (sim: Simulator, node: string, bytes: number) =>
-  sim.run("pve1", (cluster) => driver.planRoom(cluster, request(node, bytes)));
+  sim.run("pve1", (cluster) => planRoom(cluster, request(node, bytes)));
 const make = (sim: Simulator, node: string, bytes: number) =>
-  sim.run("pve1", (cluster) => driver.makeRoom(cluster, request(node, bytes)));
+  sim.run("pve1", (cluster) => makeRoom(cluster, request(node, bytes)));
 
 test("the oldest points go on both nodes, and only as many as the claim needs", () =>
   withPoints(async (sim) => {
