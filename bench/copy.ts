@@ -36,7 +36,7 @@ export async function benchCopy(): Promise<void> {
     await copy(lab, "302 pve2 --schedule 3:07");
     await untilSent(lab, 5e6);
     const [cpu, bytes] = await Promise.all([cpuSeconds(lab), arrived(lab)]);
-    show("tailmox copy", await underLoad(lab, idleMs));
+    show("tailmox replicate", await underLoad(lab, idleMs));
     const perGb = (((await cpuSeconds(lab)) - cpu) / ((await arrived(lab)) - bytes)) * 1e9;
     show("processor time of the service, with its ssh", `${perGb.toFixed(0)} s per GB`);
     await expectReplicated(lab, "vm-302-disk-0");

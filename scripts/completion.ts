@@ -57,7 +57,7 @@ function wordOf({ name, summary }: Command | CommandGroup): Word {
 }
 
 function valueWords([words, , takes, risks]: Flag): Value {
-  if (risks) return risks.shown.map(([name]) => name);
+  if (risks) return risks.map(({ name }) => name);
   if (takes === undefined) return "none";
   const known = choicesOf(takes);
   if (known.length > 0) return known;

@@ -72,9 +72,9 @@ export function summaryOf(error: UserError): { readonly message: string; readonl
   return { message: all("message").join("; "), fix: all("fix").join(". Also, ") };
 }
 
-/** The fields of an error in `--json`. Scripts for the first release read `mend`. */
+/** The fields of an error in `--json`. */
 export function detailsOf({ code, message, likely, fix, exitCode }: UserError) {
-  return { code, what: message, likely, fix, mend: fix, exitCode };
+  return { code, what: message, likely, fix, exitCode };
 }
 
 /** Throws all the errors as one report, if there are any. */

@@ -2,7 +2,6 @@ import { UserError } from "../errors.ts";
 import { parseDuration } from "../host/duration.ts";
 import { withoutSecretPart } from "../host/log.ts";
 import { quote } from "../host/ssh.ts";
-import { OLD_COMMANDS, OLD_FLAGS } from "./aliases.ts";
 import { type Command, type CommandGroup, type Flag, flagName, isList, isListValue } from "./command.ts";
 import { closest, isTypoOf } from "./spelling.ts";
 
@@ -10,34 +9,30 @@ export type Commands = readonly (Command | CommandGroup)[];
 
 /** A command line, divided into the command and what it is given. */
 export interface CommandLine {
-  /** The primary names of the command and of its groups. */
+  /** The names of the command and of its groups. */
   readonly path: readonly string[];
   /** It is undefined if the line names only a group, or nothing. */
   readonly command?: Command;
-  /** The flags under their primary names, and the arguments. */
+  /** The flags and the arguments. */
   readonly rest: readonly string[];
 }
 
 /** Finds the command wherever it stands among the flags. Without one it is `up`. Throws E_USAGE for an unknown one. */
 export function findCommand(commands: Commands, argv: readonly string[]): CommandLine {
   if (argv[0] === "--help" || argv[0] === "--version") return { path: [], rest: argv };
-  const names = [...commands.map(({ name }) => name), ...OLD_COMMANDS.keys()];
+  const names = commands.map(({ name }) => name);
   const positions = candidates(commands, names, argv);
   const isHost = hostTest(commands, names, argv, argv[positions[0] ?? -1] ?? "");
   const found = positions.find((one) => one === 0 || !isHost(argv[one] ?? ""));
   if (found === undefined) return descend(commands, [], ["up", ...argv]);
-  // `--yes pve1 spare` may list two hosts, so a command never follows a word that could be a host.
+  // `--yes pve1 away` may list two hosts, so a command never follows a word that could be a host.
   const position = names.includes(argv[found] ?? "") ? (positions[0] ?? found) : found;
   const first = argv[position] ?? "";
-  const rest = argv.toSpliced(position, 1);
   if (!names.includes(first)) {
-    const meant = closest(first, names).map((name) => OLD_COMMANDS.get(name)?.replace(/ --.*/, "") ?? name);
     const fix = "tailmox --help lists the commands.\nTo set up a host over SSH: tailmox up HOST";
-    throw unknownCommand([], first, meant, fix);
+    throw unknownCommand([], first, closest(first, names), fix);
   }
-  if (first === "spare" && rest.includes("--undo"))
-    return descend(commands, [], ["back", ...rest.filter((arg) => arg !== "--undo")]);
-  return descend(commands, [], [...(OLD_COMMANDS.get(first)?.split(" ") ?? [first]), ...rest]);
+  return descend(commands, [], [first, ...argv.toSpliced(position, 1)]);
 }
 
 /**
@@ -74,18 +69,21 @@ function descend(
   const rest = position === undefined ? argv : argv.toSpliced(position, 1);
   const fullPath = [...path, name];
   if ("commands" in command) return descend(command.commands, fullPath, rest, command.usual);
-  return { path: fullPath, command, rest: renameFlags(command, OLD_FLAGS[fullPath.join(" ")] ?? {}, rest) };
+  const flags = Object.values(command.flags);
+  const end = rest.includes("--") ? rest.indexOf("--") : rest.length;
+  assertWholeDurations(flags, rest.slice(0, end));
+  assertValuesGiven(flags, rest.slice(0, end + 1));
+  return { path: fullPath, command, rest };
 }
 
 /** The positions of the words that may be one of these commands, because they are neither a flag nor a flag's value. */
 function candidates(commands: Commands, names: readonly string[], argv: readonly string[]): number[] {
   const all = flagsBelow(commands);
-  const oldFlags: Readonly<Record<string, string>> = Object.assign({}, ...Object.values(OLD_FLAGS));
   return argv.flatMap((word, position) => {
     if (word.startsWith("-")) return [];
     const at = argv.slice(0, position).findLastIndex((arg) => arg.startsWith("-"));
     const typed = argv[at] ?? "";
-    const flags = all.filter((flag) => [typed, oldFlags[typed]].includes(flagName(flag)));
+    const flags = all.filter((flag) => flagName(flag) === typed);
     const isFirst = at === position - 1;
     if (isFirst && flags.length > 0 && flags.every(takesValue)) return [];
     // `--keep` takes a value in one command and none in another. The parser refuses an unknown flag by its name.
@@ -105,17 +103,13 @@ function takesValue([syntax]: Flag): boolean {
 }
 
 /** Throws E_USAGE if a flag would take the next flag as its value, as `--log-file $EMPTY --dry-run` would. */
-function renameFlags(command: Command, oldFlags: Readonly<Record<string, string>>, argv: readonly string[]) {
-  const flags = Object.values(command.flags);
-  const end = argv.includes("--") ? argv.indexOf("--") : argv.length;
-  const renamed = argv.slice(0, end).map((arg) => arg.replace(/^--[^=]+/, (name) => oldFlags[name] ?? name));
-  const starved = renamed.findIndex(
+function assertValuesGiven(flags: readonly Flag[], argv: readonly string[]): void {
+  const starved = argv.findIndex(
     (arg, position) =>
       flags.some((flag) => flagName(flag) === arg && takesValue(flag)) &&
       argv[position + 1]?.startsWith("--"),
   );
-  assertWholeDurations(flags, renamed);
-  if (starved < 0) return [...renamed, ...argv.slice(end)];
+  if (starved < 0) return;
   const [flag, next] = [argv[starved], argv[starved + 1]?.replace(/=.*/s, "")];
   throw new UserError("E_USAGE", `${flag} needs a value, but is followed by ${next}`, {
     likely: "the value is missing, or a shell variable is empty",
@@ -142,7 +136,7 @@ function unknownCommand(
   meant: readonly string[],
   fix: string,
 ): UserError {
-  const names = [...new Set(meant)].join(" or ");
+  const names = meant.join(" or ");
   return new UserError("E_USAGE", `unknown command '${[...path, withoutSecretPart(word)].join(" ")}'`, {
     likely: meant.length > 0 ? `a typo. Did you mean ${names}?` : "a typo, or the command is missing",
     fix,

@@ -9,7 +9,7 @@ import { groupOptions } from "./option-groups.ts";
  * A flag: its syntax, its help, and the schema of its value. Without a schema it is a switch, and with empty help it is
  * hidden.
  */
-export type Flag = readonly [syntax: string, help: string, takes?: z.ZodType, risks?: RiskNames];
+export type Flag = readonly [syntax: string, help: string, takes?: z.ZodType, risks?: readonly NamedRisk[]];
 export type Flags = Readonly<Record<string, Flag>>;
 
 /** Such as "--without". */
@@ -30,12 +30,10 @@ export function splitValues(word: string): string[] {
   return word.split(",").filter((value) => value !== "");
 }
 
-/** What `--accept-risk` takes in one command. */
-interface RiskNames {
-  /** The risks that the command reads, by primary name, each with its explanation. */
-  readonly shown: readonly (readonly [name: string, help: string])[];
-  /** Every name that may be typed, including old ones. */
-  readonly accepted: readonly string[];
+/** A value of `--accept-risk`, with its explanation. */
+interface NamedRisk {
+  readonly name: string;
+  readonly help: string;
 }
 
 /** The parsed values of a command's flags. */
@@ -163,11 +161,10 @@ export function addCommand(
 
 /** The text below the flags: the risks that the command accepts, then its own help. */
 export function helpText(command: Command | CommandGroup): string {
-  const risks =
-    "flags" in command ? Object.values(command.flags).flatMap((flag) => flag[3]?.shown ?? []) : [];
+  const risks = "flags" in command ? Object.values(command.flags).flatMap((flag) => flag[3] ?? []) : [];
   if (risks.length === 0) return command.help;
-  const width = Math.max(...risks.map(([name]) => name.length));
-  const lines = risks.flatMap(([name, help]) =>
+  const width = Math.max(...risks.map(({ name }) => name.length));
+  const lines = risks.flatMap(({ name, help }) =>
     wrap(help, `  ${name.padEnd(width)}  `, " ".repeat(width + 4)),
   );
   return ["Risks for --accept-risk:", ...lines, "", command.help].join("\n");

@@ -7,12 +7,12 @@ import { isNodeName } from "../pve/node.ts";
 import { parseAuthKey } from "../tailnet/keys.ts";
 import type { Flag, Flags, Given } from "./command.ts";
 
-/** A schema for a duration within a range. It yields milliseconds. `bareUnit` is the unit of a plain number. */
-export function duration(least: string, most: string, bareUnit?: string) {
+/** A schema for a duration within a range. It yields milliseconds. */
+export function duration(least: string, most: string) {
   const [min = 0, max = 0] = [least, most].map((limit) => parseDuration(limit));
   return z
     .string()
-    .transform((text) => parseDuration(text, bareUnit))
+    .transform((text) => parseDuration(text))
     .pipe(z.number("expected a number with a unit, such as 90s, 10m, 12h or 7d"))
     .refine((ms) => ms >= min && ms <= max, `must be between ${least} and ${most}`);
 }
@@ -30,29 +30,22 @@ type RiskHelp = string | { readonly name: string; readonly help: string };
 
 /**
  * Declares `--accept-risk`. `reads` lists the risks that the command acts on, and its help explains exactly those. The
- * command receives the keys of `reads`, which can always be typed as well. `ignored` lists names that earlier versions
- * accepted here without reading them.
+ * command receives the keys of `reads`.
  */
-export function riskFlag<Risk extends string>(
-  reads: Readonly<Record<Risk, RiskHelp>>,
-  ignored: readonly string[] = [],
-) {
+export function riskFlag<Risk extends string>(reads: Readonly<Record<Risk, RiskHelp>>) {
   const risks = (Object.entries(reads) as [Risk, RiskHelp][]).map(([key, help]) =>
     typeof help === "string" ? { key, name: key, help } : { key, ...help },
   );
-  const accepted = [...risks.flatMap(({ key, name }) => [key, name]), ...ignored];
+  const names = risks.map(({ name }) => name);
   const takes = z
-    .array(z.enum(accepted, `expected one of: ${risks.map(({ name }) => name).join(", ")}`))
+    .array(z.enum(names, `expected one of: ${names.join(", ")}`))
     .default([])
-    .transform((typed) =>
-      risks.filter(({ key, name }) => typed.includes(key) || typed.includes(name)).map(({ key }) => key),
-    );
-  const shown = risks.map(({ name, help }) => [name, help] as const);
+    .transform((typed) => risks.filter(({ name }) => typed.includes(name)).map(({ key }) => key));
   return [
     "--accept-risk <RISK...>",
     "accept a risk that --yes does not cover (see below)",
     takes,
-    { shown, accepted },
+    risks,
   ] as const satisfies Flag;
 }
 

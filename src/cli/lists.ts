@@ -88,7 +88,7 @@ function wordsOf({ typed, flag, values, args }: Part): string[] {
 /** A mistyped or shortened risk must not end the list and become a host or a device to delete. */
 function assertSpelledRight(part: Part, format: (changed: Part) => string): void {
   const [word = "", ...args] = part.values.length > 0 ? part.args : [];
-  const [risk] = closest(word, part.flag?.[3]?.accepted ?? []);
+  const [risk] = closest(word, part.flag?.[3]?.map(({ name }) => name) ?? []);
   if (risk === undefined) return;
   throw new UserError("E_USAGE", `${part.typed}: "${word}" is not a risk`, {
     likely: `a typo. Did you mean ${risk}?`,

@@ -14,7 +14,7 @@ import { openOwnClusterReadOnly, type ReadOnlyFlags } from "./run.ts";
 import { makeScreen } from "./screen.ts";
 import { tagFlag } from "./tailnet-flags.ts";
 
-/** The flags that forecast and tune share. */
+/** The flags of forecast, which tune shares except for --tag. */
 export const matrixFlags = {
   matrix: [
     "--matrix <FILE>",
@@ -54,23 +54,16 @@ export function collectIgnored(): { readonly ignored: readonly string[]; readonl
  */
 export async function readMesh(
   flags: MatrixFlags,
-  command: string,
   onIgnored: OnIgnored,
 ): Promise<{ readonly mesh: Mesh; readonly measured?: MeasuredMesh }> {
-  const { matrix: file } = flags;
-  const excluded = new Set(flags.without.map((name) => name.toLowerCase())).size;
-  if (file !== undefined) {
-    const text = await readGiven(file).catch((cause: unknown) => {
-      throw badMatrix(file, `it cannot be read (${messageOf(cause)})`);
-    });
-    const matrix = parseLatencyMatrix(text, file, { excluded, onIgnored });
-    return { mesh: fullMesh(without(matrix, flags.without)) };
-  }
-  if (process.getuid?.() !== 0) throw needsMatrix(command, "the command was not run as root");
+  if (flags.matrix !== undefined)
+    return { mesh: await readMatrixFile(flags.matrix, flags.without, onIgnored) };
+  if (process.getuid?.() !== 0) throw needsMatrix("forecast", "the command was not run as root");
+  const excluded = countHosts(flags.without);
   const cluster = await openOwnClusterReadOnly(flags);
   const roster = await readRoster(cluster.here, flags.tag).catch((error: unknown) => {
     const isAlone = error instanceof UserError && error.code === "E_NOTHING_TO_MEASURE";
-    throw isAlone ? needsMatrix(command, error.message) : error;
+    throw isAlone ? needsMatrix("forecast", error.message) : error;
   });
   const fix =
     "exclude hosts with --without, or give the cluster's hosts a tag of their own and name it with --tag";
@@ -80,7 +73,24 @@ export async function readMesh(
   return { mesh: measured.mesh, measured };
 }
 
-function needsMatrix(command: string, likely: string): UserError {
+/** Throws E_MATRIX and related errors. */
+export async function readMatrixFile(
+  file: string,
+  excluded: readonly string[],
+  onIgnored: OnIgnored,
+): Promise<Mesh> {
+  const text = await readGiven(file).catch((cause: unknown) => {
+    throw badMatrix(file, `it cannot be read (${messageOf(cause)})`);
+  });
+  const matrix = parseLatencyMatrix(text, file, { excluded: countHosts(excluded), onIgnored });
+  return fullMesh(without(matrix, excluded));
+}
+
+function countHosts(names: readonly string[]): number {
+  return new Set(names.map((name) => name.toLowerCase())).size;
+}
+
+export function needsMatrix(command: "forecast" | "tune", likely: string): UserError {
   return new UserError(
     "E_NEEDS_MATRIX",
     `tailmox ${command} needs --matrix FILE here, because it can measure only as root on a host that has peers.`,

@@ -98,13 +98,7 @@ export function envelope(
     | { readonly ok: false; readonly error: unknown; readonly result?: unknown },
 ): string {
   // JSON.stringify escapes only the first 32 control characters.
-  return plain(JSON.stringify({ schemaVersion: 1, ...answer }, withMend, 2));
-}
-
-/** The first release called the `fix` of everything with a likely cause `mend`, and scripts still read that. */
-function withMend(_key: string, value: unknown): unknown {
-  const isFinding = typeof value === "object" && value !== null && "likely" in value && "fix" in value;
-  return isFinding ? { ...value, mend: value.fix } : value;
+  return plain(JSON.stringify({ schemaVersion: 1, ...answer }, null, 2));
 }
 
 /** Throws E_NOT_ROOT early, because each of Proxmox's tools would otherwise fail on its own. */

@@ -4,7 +4,6 @@ import { z } from "zod";
 import { isoNow } from "../host/clock.ts";
 import { parseJson } from "../host/json.ts";
 import { readProcess } from "../host/stuck.ts";
-import { recordedCommand } from "./aliases.ts";
 import type { Output } from "./screen.ts";
 
 /** The output of the last run that changed this host. */
@@ -68,12 +67,7 @@ export function recordRun(command: string, { log = APPLY_LOG, file = APPLY_FILE 
     },
     begin() {
       const { pid } = process;
-      record = {
-        command: recordedCommand(command),
-        pid,
-        ticks: startTicks(pid),
-        startedAt: isoNow(),
-      };
+      record = { command, pid, ticks: startTicks(pid), startedAt: isoNow() };
       ignoreErrors(() => {
         mkdirSync(dirname(log), { recursive: true, mode: 0o700 });
         replace(log, early.join(""));

@@ -68,13 +68,9 @@ export const featureFlags = {
   service: [
     "--service <SERVICE>",
     "name of the Tailscale Service for the web interface, or none (default: svc:tailmox if the tailnet uses it)",
-    z.preprocess(
-      // --no-service is an older spelling of "none".
-      (given) => (given === false ? "none" : given),
-      z
-        .union([serviceName, z.literal("none")], "a Service name is svc: followed by a DNS label, or none")
-        .optional(),
-    ),
+    z
+      .union([serviceName, z.literal("none")], "a Service name is svc: followed by a DNS label, or none")
+      .optional(),
   ],
   guestSubnet: [
     "--guest-subnet <SUBNET...>",
@@ -103,7 +99,6 @@ export const featureFlags = {
       .refine(isNoneAlone, "none cannot be combined with a user")
       .optional(),
   ],
-  noService: ["--no-service", "", z.unknown()],
 } as const satisfies Flags;
 
 /** headscale has neither administrators' groups nor Services (docs/dev/facts/tailscale.md#headscale). */

@@ -1,5 +1,4 @@
 import { readFile } from "node:fs/promises";
-import { displayedCommand } from "../cli/aliases.ts";
 import { defineCommand, readOnlyFlags } from "../cli/command.ts";
 import { assertRoot, envelope } from "../cli/report-error.ts";
 import { APPLY_LOG, type ApplyRecord, isRunning, readApply } from "../cli/run-record.ts";
@@ -28,7 +27,7 @@ Examples:
       if (json) process.stdout.write(`${envelope({ ok: true, result: null })}\n`);
       return 0;
     }
-    const command = displayedCommand(record.command);
+    const { command } = record;
     const wasRunning = isRunning(record);
     if (wasRunning)
       say(`${command} has been running since ${time(record.startedAt)}. Ctrl-C here does not stop it.\n`);
@@ -65,12 +64,8 @@ function time(iso: string): string {
 }
 
 function killed({ command, pid }: ApplyRecord): UserError {
-  return new UserError(
-    "E_APPLY_KILLED",
-    `${displayedCommand(command)} (process ${pid}) was killed before it finished`,
-    {
-      likely: "someone killed it, the host ran out of memory, or the automatic rollback of a join stopped it",
-      fix: "run that command again to resume; tailmox up also reports whether a join was rolled back",
-    },
-  );
+  return new UserError("E_APPLY_KILLED", `${command} (process ${pid}) was killed before it finished`, {
+    likely: "someone killed it, the host ran out of memory, or the automatic rollback of a join stopped it",
+    fix: "run that command again to resume; tailmox up also reports whether a join was rolled back",
+  });
 }

@@ -17,6 +17,7 @@ import { resolveGuest, resolveGuests, resolveNode } from "../cluster/names.ts";
 import { findNodeOrSite } from "../cluster/sites/arguments.ts";
 import { UserError } from "../errors.ts";
 import { type FailoverResult, failOver } from "../failover/failover.ts";
+import { listedFailover, listedTest } from "../failover/listing.ts";
 import {
   type FailoverOverview,
   failbackCommands,
@@ -38,7 +39,6 @@ import { plain } from "../host/log.ts";
 import { usableState } from "../host/state-file.ts";
 import type { Ui } from "../host/ui.ts";
 import { readFailovers, readTestFailovers } from "../state/records/failover-file.ts";
-import { encodeFailover } from "../state/records/failover-format.ts";
 import { nameOf, pointNameOf } from "../state/records/failovers.ts";
 import { readHolds } from "../state/records/holds.ts";
 import { formatTestFailover, TESTS_STATE } from "../state/records/scheduled-tests.ts";
@@ -83,7 +83,7 @@ const failoverFlags = {
       "start guests without a disk, bind mount, hookscript or snippet that the new node lacks, or without a hookscript that refuses the start. Their services may then write to an empty mount point",
     "whole-disk": "let --delete also destroy whole disks, which may exist nowhere else",
   }),
-  rehearse: ["--test", "test failover: boot isolated clones of the replicas or backups, then delete them"],
+  test: ["--test", "test failover: boot isolated clones of the replicas or backups, then delete them"],
   bootTimeout: [
     "--boot-timeout <TIME>",
     "with --test: how long a guest may take to boot (default: 3m)",
@@ -93,16 +93,14 @@ const failoverFlags = {
     "--skip-hookscripts",
     "with --test: run no hookscript, even if test-failover-hookscripts is on",
   ],
-  // The old name of --boot-timeout, where a number without a unit means seconds.
-  wait: ["--wait <TIME>", "", duration("1s", "1h", "s").optional()],
-  kept: [
+  unreplicated: [
     "--unreplicated <ID>",
     "mount and list the saved unreplicated changes of a guest (ID is the guest, or a name from the list)",
     z.string().min(1).optional(),
   ],
   delete: ["--delete", "with --unreplicated: delete the changes permanently"],
   withSnapshots: withSnapshotsFlag,
-  forget: [
+  keepSettings: [
     "--keep-settings <VMID>",
     "keep a guest as it is now, instead of restoring what its failover left out",
     z.string().min(1).optional(),
@@ -155,7 +153,8 @@ Examples:
   async run(flags, args) {
     assertUsage(flags, args);
     assertRoot();
-    if (args.length === 0 && flags.kept === undefined && flags.forget === undefined) await list(flags);
+    if (args.length === 0 && flags.unreplicated === undefined && flags.keepSettings === undefined)
+      await list(flags);
     else return changeHere("tailmox failover", flags, (context) => act(flags, args, context));
     return 0;
   },
@@ -163,19 +162,19 @@ Examples:
 
 function assertUsage(flags: FailoverFlags, args: readonly string[]): void {
   const rules = [
-    [flags.delete && !flags.kept, "--delete needs --unreplicated"],
+    [flags.delete && !flags.unreplicated, "--delete needs --unreplicated"],
     [flags.acceptRisks.includes("whole-disk") && !flags.delete, "--accept-risk whole-disk needs --delete"],
     [flags.withSnapshots && !flags.delete, "--with-snapshots needs --delete"],
-    [(flags.bootTimeout ?? flags.wait) && !flags.rehearse, "--boot-timeout needs --test"],
-    [flags.skipHookscripts && !flags.rehearse, "--skip-hookscripts needs --test"],
+    [flags.bootTimeout && !flags.test, "--boot-timeout needs --test"],
+    [flags.skipHookscripts && !flags.test, "--skip-hookscripts needs --test"],
     [
-      flags.kept && (args.length > 0 || flags.all || flags.rehearse),
+      flags.unreplicated && (args.length > 0 || flags.all || flags.test),
       "--unreplicated takes one ID, and cannot be combined with a node, --all or --test",
     ],
     [
       args.length === 0 &&
         (flags.all ||
-          flags.rehearse ||
+          flags.test ||
           flags.changeHardware ||
           flags.from !== undefined ||
           flags.restoreTo !== undefined ||
@@ -184,7 +183,7 @@ function assertUsage(flags: FailoverFlags, args: readonly string[]): void {
       "name the failed node or site",
     ],
     [
-      flags.forget && (args.length > 0 || flags.kept),
+      flags.keepSettings && (args.length > 0 || flags.unreplicated),
       "--keep-settings takes one VMID, and cannot be combined with a node or --unreplicated",
     ],
     [flags.all && args.length > 1, "give VMIDs or --all, not both"],
@@ -199,12 +198,12 @@ function assertUsage(flags: FailoverFlags, args: readonly string[]): void {
 
 async function list(flags: FailoverFlags): Promise<void> {
   const cluster = await openOwnClusterReadOnly({ ...flags, logFile: undefined });
-  const [overview, rehearsals] = await Promise.all([
+  const [overview, reports] = await Promise.all([
     readFailoverOverview(cluster),
     readTestFailovers(cluster.here),
   ]);
   const holds = await readHolds(cluster.here);
-  const tests = rehearsals.flatMap((one) =>
+  const tests = reports.flatMap((one) =>
     wrap(
       `Test failover of ${one.node}, ${formatAgo(one.atMs, clock.now())}: ${formatTestFailover(one)}.`,
       "",
@@ -223,8 +222,8 @@ async function list(flags: FailoverFlags): Promise<void> {
     );
   const leftOut = listLeftOut(overview.adjustments, overview.guests);
   const result = {
-    takeovers: overview.failovers.map((one) => ({ name: nameOf(one), ...encodeFailover(one) })),
-    rehearsals,
+    failovers: overview.failovers.map(listedFailover),
+    testFailovers: reports.map(listedTest),
     scheduledTests,
     holds,
     leftOut,
@@ -249,18 +248,17 @@ async function act(
   const { here } = cluster;
   const [name, guests] = await Promise.all([resolveNode(here, node), resolveGuests(here, named)]);
   const options = { ...flags, node: name, guests, command: typedCommand() };
-  if (flags.forget !== undefined) {
-    const id = await resolveGuest(here, flags.forget);
+  if (flags.keepSettings !== undefined) {
+    const id = await resolveGuest(here, flags.keepSettings);
     const isForgotten = await forgetAdjustments(cluster, { ...options, id }, context);
     return isForgotten ? { outcome: "forgotten", result: { outcome: "forgotten" }, lines: [] } : DRY_RUN;
   }
-  if (flags.kept !== undefined) {
-    const isRecord = (await readFailovers(here)).some((one) => nameOf(one) === flags.kept);
-    const id = isRecord ? flags.kept : await resolveGuest(here, flags.kept);
+  if (flags.unreplicated !== undefined) {
+    const isRecord = (await readFailovers(here)).some((one) => nameOf(one) === flags.unreplicated);
+    const id = isRecord ? flags.unreplicated : await resolveGuest(here, flags.unreplicated);
     return (flags.delete ? runDelete : runShow)(cluster, { ...options, id }, context);
   }
-  if (flags.rehearse)
-    return runTest(cluster, { ...options, waitMs: flags.bootTimeout ?? flags.wait ?? BOOT_MS }, context);
+  if (flags.test) return runTest(cluster, { ...options, waitMs: flags.bootTimeout ?? BOOT_MS }, context);
   const result = await failOver(cluster, options, context);
   if (result.outcome === "dry run") return { ...DRY_RUN, result };
   const fix =
@@ -309,15 +307,15 @@ export async function runTest(cluster: Cluster, options: TestOptions, ui: Ui): P
   if (!reports?.[0]) return DRY_RUN;
   const report = {
     ...reports[0],
-    ...(site !== undefined && { node: site, nodes }),
+    ...(site !== undefined && { node: site }),
     guests: reports.flatMap(({ guests }) => guests),
   };
   const failed = report.guests.filter(({ ok }) => !ok).map(({ guest, words }) => ({ guest, why: words }));
-  const outcome = report.guests.length > 0 ? "rehearsed" : "nothing to do";
+  const outcome = report.guests.length > 0 ? "tested" : "nothing to do";
   return {
     outcome,
-    result: { outcome, ...report },
-    lines: ["", outcome === "rehearsed" ? `${formatTestFailover(report)}.` : "No guest was tested."],
+    result: { outcome, ...listedTest(report), ...(site !== undefined && { nodes }) },
+    lines: ["", outcome === "tested" ? `${formatTestFailover(report)}.` : "No guest was tested."],
     failure: notRunning(
       failed,
       "correct the cause, then repeat the test. tailmox replicate shows which guests have a replica",

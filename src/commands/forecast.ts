@@ -2,9 +2,9 @@ import { z } from "zod";
 import { defineCommand, readOnlyFlags } from "../cli/command.ts";
 import { collectIgnored, matrixFlags, readMesh } from "../cli/matrix-input.ts";
 import { printResult } from "../cli/report-error.ts";
-import { FORECAST_DEFAULTS, type Forecast, forecast } from "../links/forecast/forecast.ts";
+import { FORECAST_DEFAULTS, forecast } from "../links/forecast/forecast.ts";
 import { forecastLines, forecastResult } from "../links/forecast/report.ts";
-import { type NodeIds, nodeIds } from "../links/forecast/ring.ts";
+import { nodeIds } from "../links/forecast/ring.ts";
 import { alternativeTo, chooseSettings, hasFastDataUp } from "../links/forecast/settings.ts";
 
 /** `tailmox forecast` exits with 0 whatever the verdict is. */
@@ -18,8 +18,6 @@ export const forecastCommand = defineCommand({
       "corosync settings to assume: current, pve-8, pve-9, tuned, or the path of a corosync.conf or of a JSON file with its totem keys (default: current on a node without --matrix, otherwise tuned)",
       z.string().optional(),
     ],
-    // This replaces the former `tailmox ring`, and selects that command's fields for --json.
-    ring: ["--ring", ""],
     ...readOnlyFlags,
   },
   help: `Without --matrix, this measures the links for 5 s. Run it as root, on a node or
@@ -41,11 +39,11 @@ Examples:
       assume the default timeouts of Proxmox VE 9
   tailmox forecast --matrix hosts.json --settings corosync.conf --ha
   tailmox forecast --matrix hosts.json --without oslo`,
-  async run({ settings: asked, ha: saidHa, seed, ring: isRing, ...input }) {
+  async run({ settings: asked, ha: saidHa, seed, ...input }) {
     const { ignored, onIgnored } = collectIgnored();
     // Invalid settings are rejected before any time is spent on measuring.
     const choice = asked === undefined ? undefined : await chooseSettings(asked, onIgnored);
-    const { mesh, measured } = await readMesh(input, "forecast", onIgnored);
+    const { mesh, measured } = await readMesh(input, onIgnored);
     const settings = asked ?? (measured?.isCluster ? "current" : "tuned");
     const settingsFor = choice ?? (await chooseSettings(settings, onIgnored));
     const ha = saidHa || measured?.ha === true;
@@ -53,15 +51,9 @@ Examples:
     const judged = forecast(mesh, settingsFor, options);
     const ids = nodeIds(mesh);
     const compared = alternativeTo(settings, mesh, options, measured);
-    const result = isRing
-      ? ringResult(judged.ring, ids)
-      : { ...forecastResult(judged, compared, settings, options), ids, ignored };
+    const result = { ...forecastResult(judged, compared, settings, options), ids, ignored };
     const isMeasured = measured !== undefined;
     printResult(input.json, result, forecastLines(judged, ids, compared, { settings, ha, isMeasured }));
     return 0;
   },
 });
-
-function ringResult(ring: Forecast["ring"], { planned, changes, joiners }: NodeIds) {
-  return { ring, gainMs: ring.rotationMs - ring.best.rotationMs, newIds: changes, joiners, planned };
-}

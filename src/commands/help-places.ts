@@ -1,8 +1,8 @@
-/** Which page or section a name stands for: a topic, an earlier topic, a synonym, or a topic and words of a heading. */
+/** Which page or section a name stands for: a topic, a command, a synonym, or a topic and words of a heading. */
 
 import { TOPICS } from "./help-pages.ts";
 import { allSections, type Section, termsOf } from "./help-sections.ts";
-import { MOVED, SECTION_TOPICS, SYNONYMS } from "./help-synonyms.ts";
+import { COMMAND_TOPICS, SECTION_TOPICS, SYNONYMS } from "./help-synonyms.ts";
 
 /** "Split-Brain", "split brain" and "splitbrain" are the same word. */
 function squeezed(words: string): string {
@@ -18,14 +18,14 @@ export function topicOf(words: string): string | undefined {
   return Object.keys(TOPICS).find((topic) => isSameWord(words, topic));
 }
 
-function movedTo(words: string): string | undefined {
+function partNamed(words: string): string | undefined {
   const section = Object.keys(SECTION_TOPICS).find((topic) => isSameWord(words, topic));
-  return section ?? Object.entries(MOVED).find(([old]) => squeezed(old) === squeezed(words))?.[1];
+  return section ?? Object.entries(COMMAND_TOPICS).find(([name]) => squeezed(name) === squeezed(words))?.[1];
 }
 
-/** The page that a topic of this or an earlier version names. */
+/** The page that a topic or a command names. */
 export function pageOf(words: string): string | undefined {
-  const place = topicOf(words) ?? movedTo(words);
+  const place = topicOf(words) ?? partNamed(words);
   return place === undefined ? undefined : TOPICS[sectionAt(place)?.topic ?? ""];
 }
 
@@ -33,7 +33,7 @@ export function sectionNamed(words: string): Section | undefined {
   const synonym = Object.entries(SYNONYMS).find(([, all]) =>
     all.split(", ").some((one) => isSameWord(one, words)),
   );
-  return sectionAt(topicOf(words) ?? movedTo(words) ?? synonym?.[0] ?? words);
+  return sectionAt(topicOf(words) ?? partNamed(words) ?? synonym?.[0] ?? words);
 }
 
 /** The page of "TOPIC". For "TOPIC WORDS", the heading of just those words, or else the first that has them. */

@@ -24,32 +24,20 @@ export const SECTION_TOPICS: Readonly<Record<string, string>> = {
   "stolen-node": "recovery stolen",
 };
 
-/** Topics of earlier versions. None is ever dropped. */
-export const MOVED: Readonly<Record<string, string>> = {
-  guide: "quick-start",
+/** The commands for which `tailmox help COMMAND` shows a part of the manual, instead of their options. */
+export const COMMAND_TOPICS: Readonly<Record<string, string>> = {
   setup: "quick-start",
-  trouble: "troubleshooting",
-  copies: "replication",
-  takeover: "failover",
-  lines: "latency",
   monitor: "monitoring",
-  vote: "qdevice",
-  policy: "tailnet",
-  login: "tailnet",
-  forming: "cluster",
-  guests: "existing-guests",
   admit: "cluster authorize",
   attach: "cluster interrupted",
   status: "monitoring status",
   undo: "uninstall",
   doctor: "troubleshooting doctor",
   recover: "recovery",
-  guard: "recovery failed join",
   check: "ports test",
   forecast: "latency forecast",
   tune: "latency tune",
   bandwidth: "latency shape traffic",
-  "undo-by-hand": "recovery",
 };
 
 /**
@@ -65,7 +53,7 @@ export const SYNONYMS: Readonly<Record<string, string>> = {
   "everyday pci": "passthrough, gpu, home assistant",
   "everyday deleting": "delete guest",
   "everyday weeks": "vacation",
-  failover: "outage, disaster, disaster recovery, dr, rto, recovery time",
+  failover: "outage, takeover, disaster, disaster recovery, dr, rto, recovery time",
   restore: "rollback, ransomware, point in time",
   "restore deleted": "undelete",
   uninstall: "purge",

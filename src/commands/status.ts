@@ -107,8 +107,8 @@ export function statusLines({
       ...next,
     ];
   }
-  const { name, quorate, presentVotes, expectedVotes, mayFail, mayNotFail, thirdVote } = cluster;
-  const qdevice = thirdVote === null ? "" : `; QDevice on ${thirdVote}`;
+  const { name, quorate, presentVotes, expectedVotes, mayFail, mayNotFail } = cluster;
+  const qdevice = cluster.qdevice === null ? "" : `; QDevice on ${cluster.qdevice}`;
   const votes = `${presentVotes} of ${expectedVotes} votes, ${formatMayFail({ count: mayFail ?? 0, needed: mayNotFail })}${qdevice}`;
   const verdict =
     quorate === null

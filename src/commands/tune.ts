@@ -1,7 +1,7 @@
 import { z } from "zod";
 import { changeFlags, defineCommand, type Flags, type Given, readFlags } from "../cli/command.ts";
 import { duration, riskFlag } from "../cli/flags.ts";
-import { collectIgnored, matrixFlags, readMesh } from "../cli/matrix-input.ts";
+import { collectIgnored, matrixFlags, needsMatrix, readMatrixFile } from "../cli/matrix-input.ts";
 import { printResult } from "../cli/report-error.ts";
 import { changeHere, DRY_RUN, openOwnCluster, openReadOnlyHost } from "../cli/run.ts";
 import { makeScreen } from "../cli/screen.ts";
@@ -14,10 +14,10 @@ import { applyTune, contradiction, planTune, readNodeRoster } from "../links/tun
 import { fittingSettings, previewTune, tuneLines, tuneResult } from "../links/tune/preview.ts";
 
 const tuneFlags = {
-  ...matrixFlags,
-  // Earlier versions offered it here, without reading it.
-  tag: [matrixFlags.tag[0], "", matrixFlags.tag[2]],
+  matrix: matrixFlags.matrix,
   without: [matrixFlags.without[0], "with --matrix, exclude these hosts", matrixFlags.without[2]],
+  ha: matrixFlags.ha,
+  seed: matrixFlags.seed,
   confirmWithin: [
     "--confirm-within <TIME>",
     "roll back the new settings unless they are confirmed within this time",
@@ -91,7 +91,6 @@ function assertFlagsApply(flags: TuneFlags): void {
   if (what)
     throw new UserError("E_USAGE", what, { likely, fix: "omit the option, or see tailmox tune --help" });
   const idle = [
-    [isGiven("tag"), "--tag has no effect: tune uses the cluster's nodes or the matrix's hosts."],
     [hasMatrix && isGiven("confirmWithin"), "--confirm-within has no effect with --matrix."],
     [hasMatrix && flags.acceptRisk.includes("worse"), "--accept-risk worse has no effect with --matrix."],
   ] as const;
@@ -99,21 +98,22 @@ function assertFlagsApply(flags: TuneFlags): void {
 }
 
 async function computeOnly(flags: TuneFlags): Promise<number> {
-  const { dryRun, settings, ha, acceptRisk, seed, ...input } = flags;
+  const { matrix, without, dryRun, settings, ha, acceptRisk, seed, json } = flags;
+  if (matrix === undefined) throw needsMatrix("tune", "the command was not run as root");
   const { ignored, onIgnored } = collectIgnored();
-  const { mesh, measured } = await readMesh(input, "tune", onIgnored);
+  const mesh = await readMatrixFile(matrix, without, onIgnored);
   if (!dryRun) throw onlyDry();
   const noHa = acceptRisk.includes("no-ha");
   if (ha && noHa) throw contradiction();
   const old = (await chooseSettings(settings, onIgnored))(mesh, ringOrder(mesh));
   const tuned = fittingSettings(mesh, noHa ? OUTAGE_LIMIT_WITHOUT_HA_MS : OUTAGE_LIMIT_MS);
   const options = { ...FORECAST_DEFAULTS, ha, seed };
-  const preview = previewTune(mesh, old, tuned, options, hasFastDataUp(settings, measured));
+  const preview = previewTune(mesh, old, tuned, options, hasFastDataUp(settings, undefined));
   const lines = [
     ...tuneLines(preview, settings),
     "Nothing was changed: this was calculated from the matrix only.",
   ];
-  printResult(input.json, { ...tuneResult(preview), ignored }, lines);
+  printResult(json, { ...tuneResult(preview), ignored }, lines);
   return 0;
 }
 

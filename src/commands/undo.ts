@@ -1,7 +1,6 @@
 import { changeFlags, defineCommand } from "../cli/command.ts";
 import { newHostname, riskFlag } from "../cli/flags.ts";
 import { changeHere, DRY_RUN } from "../cli/run.ts";
-import { RISKS } from "../membership/up/types.ts";
 import { type UndoResult, undo } from "../membership/up/undo.ts";
 
 export const undoCommand = defineCommand({
@@ -10,10 +9,9 @@ export const undoCommand = defineCommand({
   flags: {
     tailscale: ["--tailscale", "also log out of the tailnet, and remove Tailscale and its apt repository"],
     rename: ["--rename <NAME>", "also give this host its former name back", newHostname.optional()],
-    acceptRisk: riskFlag(
-      { "lose-ssh": "remove Tailscale or a firewall rule although an SSH or web session depends on it" },
-      RISKS,
-    ),
+    acceptRisk: riskFlag({
+      "lose-ssh": "remove Tailscale or a firewall rule although an SSH or web session depends on it",
+    }),
     ...changeFlags,
   },
   help: `Removes the entries in /etc/hosts, the tailnet access to the web interface and

@@ -75,7 +75,7 @@ export interface FailoverOptions extends Selection {
 
 /** The `result` of `tailmox failover NODE --json`. Times are in seconds since 1970. */
 export interface FailoverResult {
-  readonly outcome: "taken over" | "nothing to do" | "dry run";
+  readonly outcome: "failed over" | "nothing to do" | "dry run";
   /** The node or the site that was named. */
   readonly node: string;
   /** Only for a site: all of its nodes. */
@@ -264,7 +264,7 @@ async function failOverOnce(
   if (notStarted) throw notStarted;
   if (interruption) throw interruption;
   return {
-    outcome: "taken over",
+    outcome: "failed over",
     ...result,
     guests: result.guests.filter(({ guest }) => !failed.has(guest)),
     left: [

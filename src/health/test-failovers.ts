@@ -7,7 +7,6 @@ import { counted } from "../format.ts";
 import { clock } from "../host/clock.ts";
 import { nextRunMs } from "../pve/replication/schedule.ts";
 import {
-  formatTestFailover,
   hasFoundDamage,
   NO_TEST_TAG,
   newestResults,
@@ -82,31 +81,6 @@ export function countOutcomes(guests: readonly Pick<TestResult, "outcome">[]): s
     .map((one) => (count(one) > 0 ? `, ${count(one)} ${one}` : ""))
     .join("");
   return `${count("passed")} of ${counted(guests.length, "guest")} started${others}`;
-}
-
-/** The dashboard's line for each node. Scheduled results take precedence, because a test by hand updates them too. */
-export function testsByNode({ members }: InspectedCluster) {
-  const { scheduledTests, failovers, owners } = members.find(({ here }) => here) ?? {};
-  const scheduled = Map.groupBy(scheduledTests?.testResults ?? [], ({ guest }) => owners?.get(guest));
-  const byHand = (failovers?.tests ?? []).filter(({ node }) => !scheduled.has(node));
-  return [
-    ...byHand.map((one) => ({
-      node: one.node,
-      time: Math.round(one.atMs / 1000),
-      words: formatTestFailover(one),
-      ok: one.guests.every(({ ok }) => ok),
-    })),
-    ...[...scheduled].flatMap(([node, results]) =>
-      node === undefined
-        ? []
-        : {
-            node,
-            time: Math.round(Math.max(...results.map(({ atMs }) => atMs)) / 1000),
-            words: countOutcomes(results),
-            ok: results.every(({ outcome }) => outcome === "passed"),
-          },
-    ),
-  ];
 }
 
 /** The newest result of each guest, by VMID. */

@@ -22,7 +22,7 @@ import GIVE_WAY_TEXT from "./give-way.pl" with { type: "text" };
 import SCRIPT from "./protect.sh" with { type: "text" };
 
 /** sshd waits for the holds, but for a minute at most and also if they fail, so that nobody is locked out. */
-const PROTECT = `# Written by tailmox. See: tailmox help takeover
+const PROTECT = `# Written by tailmox. See: tailmox help failover
 [Unit]
 Description=tailmox: protects data that has not been replicated
 After=zfs-import.target zfs-mount.service

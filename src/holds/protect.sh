@@ -1,7 +1,7 @@
 #!/bin/sh
 # Written by tailmox. Protects data that has not been replicated: a ZFS snapshot with a hold makes every incoming
 # replication run fail before it can roll a volume back. tailmox-compare.service releases the hold once nothing can be
-# lost. See: tailmox help takeover
+# lost. See: tailmox help failover
 #
 #   hold     takes the holds that this boot still lacks
 #   watch    takes them again when quorum is lost, when a guest changes its node without a migration, or when another

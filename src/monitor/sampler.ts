@@ -6,7 +6,6 @@ import { plannedOffline, votesOf, whoMayFail } from "../cluster/inspection/votes
 import { spareSentence } from "../cluster/votes.ts";
 import { formatPlannedAbsence } from "../health/checks/votes.ts";
 import { type Finding, reportOf, sentenceOf } from "../health/finding.ts";
-import { testsByNode } from "../health/test-failovers.ts";
 import { rttFigures } from "../host/ping.ts";
 import { workedRotationMs } from "../links/index.ts";
 import { linksWithStats, parseCmap } from "../pve/corosync/cmap.ts";
@@ -161,7 +160,6 @@ export function viewOf(
     ring: { order: ring.map(({ name }) => name), writeSeconds },
     findings: findings.map((finding) => ({ ...reportOf(finding), members: [...finding.members] })),
     ...replicasOf(answers, cluster),
-    rehearsals: testsByNode(facts),
     firstCopies: facts.members.flatMap(({ name: node, initialSyncs = [] }) =>
       initialSyncs.map(({ guest, target, words, fix }) => ({ guest, node, target, words, ok: fix === null })),
     ),

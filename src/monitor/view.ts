@@ -124,8 +124,6 @@ export const clusterView = z.object({
   firstCopies: z
     .array(z.object({ guest: line, node: member, target: member, words: line, ok: z.boolean() }))
     .default([]),
-  /** The last test failover for each node; `words` is the result. */
-  rehearsals: z.array(z.object({ node: member, time, words: line, ok: z.boolean() })).default([]),
   /** What becomes of each guest if its node fails. It is null if that could not be read, and from older monitors. */
   protection: z
     .object({

@@ -4,7 +4,6 @@
  * releases write and start units on each other. Each service loads only its own modules, to save CPU time and memory.
  */
 
-import { OLD_COMMANDS } from "../cli/aliases.ts";
 import type { Cluster } from "../cluster/cluster.ts";
 
 export type Entry =
@@ -57,7 +56,7 @@ export const SERVICES: Readonly<Record<string, Entry>> = {
   "config apply --updated --dry-run": { load: async () => async () => undefined },
 };
 
-/** As for a command, the order of the flags does not matter, and old and new names mean the same. */
+/** As for a command, the order of the flags does not matter. */
 export function findService(argv: readonly string[]): Entry | undefined {
   const wanted = normalForm(argv);
   return Object.entries(SERVICES).find(([line]) => normalForm(line.split(" ")) === wanted)?.[1];
@@ -70,7 +69,7 @@ function normalForm(argv: readonly string[]): string {
   const words = argv.flatMap((word) =>
     word.replace(/^\d+-(?:thin\d+|snapshot|suspend|stop)$/, "JOB").split("="),
   );
-  const [command = "", ...args] = words.filter((word) => !word.startsWith("-"));
+  const args = words.filter((word) => !word.startsWith("-"));
   const flags = words.filter((word) => word.startsWith("-")).sort();
-  return [OLD_COMMANDS.get(command) ?? command, ...args, ...flags].join(" ").replace(IGNORED, "");
+  return [...args, ...flags].join(" ").replace(IGNORED, "");
 }

@@ -89,7 +89,7 @@ export interface StatusReport {
     /** The nodes that have so many votes that they must stay online, while any other node may fail. */
     readonly mayNotFail: readonly string[];
     /** The address of the QDevice host, or null if there is no QDevice. */
-    readonly thirdVote: string | null;
+    readonly qdevice: string | null;
     readonly members: readonly NodeStatus[];
     /** The nodes that are not offline, but on which some checks did not finish in time. */
     readonly late: readonly string[];
@@ -233,7 +233,7 @@ function clusterStatus(
     mayLose: votes ? Math.max(0, spareVotes(votes)) : null,
     mayFail: spare?.count ?? null,
     mayNotFail: spare?.needed ?? [],
-    thirdVote: qdeviceHost(facts) ?? null,
+    qdevice: qdeviceHost(facts) ?? null,
     members: facts.members.map((member) => ({
       ...nodeStatus(member, own),
       online: votes?.presentIds.includes(member.id) ?? null,

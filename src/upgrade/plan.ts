@@ -32,7 +32,6 @@ export async function planNode(
   facts: InspectedCluster,
   name: string,
   move: readonly string[],
-  accepted: readonly RiskName[],
 ): Promise<NodePlan> {
   const host = await cluster.node(name);
   const updates = await readUpdates(host);
@@ -72,7 +71,7 @@ export async function planNode(
     ...{ name, isDue, guests: guests.join(""), moving: migrations.map(({ guest }) => guest.id) },
     risks: [
       ...risks.flatMap(([risk, error]) => (error ? [{ name: risk, error }] : [])),
-      ...(await routerRisks(host, facts, needed, accepted)),
+      ...(await routerRisks(host, facts, needed)),
     ],
     notes: [
       ...(ceph === undefined ? [] : [`${name} waits until Ceph allows it to stop (${ceph}).`]),

@@ -43,13 +43,11 @@ export async function routerRisks(
   host: Host,
   facts: InspectedCluster,
   needed: readonly NeededGuest[],
-  accepted: readonly RiskName[],
 ): Promise<{ readonly name: RiskName; readonly error: UserError }[]> {
   if (needed.length === 0 || !needsTailnet(facts, host.name)) return [];
   const risks = [
     ["router-guest", await strandingRisk(host, needed)],
-    // Earlier releases asked only for router-guest here.
-    [accepted.includes("router-guest") ? "router-guest" : "no-quorum", cutOffRisk(facts, host.name, needed)],
+    ["no-quorum", cutOffRisk(facts, host.name, needed)],
   ] as const;
   return risks.flatMap(([name, error]) => (error ? [{ name, error }] : []));
 }
@@ -62,9 +60,7 @@ export async function assertRoutersReturn(
   needed: readonly NeededGuest[],
 ): Promise<void> {
   if (needed.length === 0 || !needsTailnet(facts, host.name)) return;
-  const open = (await routerRisks(host, facts, needed, accepted)).find(
-    ({ name }) => !accepted.includes(name),
-  );
+  const open = (await routerRisks(host, facts, needed)).find(({ name }) => !accepted.includes(name));
   if (open) throw open.error;
   if ((await readObstacles(host, needed)).length > 0) return;
   // The timer gives way to the upgrade, and the node may have another release than this one by now.

@@ -172,7 +172,7 @@ function nodeStep(
 }
 
 /** Returns the nodes in the order of their upgrade. */
-async function planCluster(run: Run, { move, acceptRisks }: UpgradeOptions, { progress }: UpgradeUi) {
+async function planCluster(run: Run, { move }: UpgradeOptions, { progress }: UpgradeUi) {
   const clusterPhase = progress.phase("Cluster", "checking all nodes");
   const facts = await untilHealthy({ ...run, onProgress: () => undefined }, 0);
   const away = plannedOffline(facts).map(({ name }) => name);
@@ -184,7 +184,7 @@ async function planCluster(run: Run, { move, acceptRisks }: UpgradeOptions, { pr
     facts.members
       .filter(({ name }) => !away.includes(name))
       .toSorted((a, b) => Number(a.here) - Number(b.here))
-      .map(({ name }) => planNode(run.cluster, facts, name, move, acceptRisks)),
+      .map(({ name }) => planNode(run.cluster, facts, name, move)),
   );
   const due = nodes.filter(({ isDue }) => isDue).map(({ name }) => name);
   updatesPhase.ok(due.length === 0 ? "none" : `available for ${due.join(", ")}`);

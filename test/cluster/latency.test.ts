@@ -96,7 +96,7 @@ describeLab("tailmox latency on a cluster of three hosts at 20, 90 and 110 ms", 
   });
 
   test("its matrix is what forecast and tune read, and they measure one themselves", async () => {
-    await tailmox("pve1", "latency", "--for", "2s", "--save", "/root/matrix.json");
+    await tailmox("pve1", "latency", "--duration", "2s", "--save", "/root/matrix.json");
     const ofFile = await tailmox(
       "pve1",
       "forecast",
@@ -121,7 +121,7 @@ describeLab("tailmox latency on a cluster of three hosts at 20, 90 and 110 ms", 
 
   test("sees the loss of a pair, and none on the others", async () => {
     await setLink(plan, "pve1", "pve2", { loss: 0.1 });
-    const { matrix } = await latency("pve1", "--for", "12s");
+    const { matrix } = await latency("pve1", "--duration", "12s");
     await heal(plan);
     expect(matrix.links[0]?.[1]?.loss).toBeWithin(0.05, 0.17);
     expect(matrix.links[1]?.[0]?.loss).toBe(matrix.links[0]?.[1]?.loss);
@@ -134,11 +134,11 @@ describeLab("tailmox latency on a cluster of three hosts at 20, 90 and 110 ms", 
     // What was logged in already would stay: for 15 s, and only from hosts that measured before.
     await hostExec(plan, third, ["systemctl", "stop", "ssh.socket", "ssh.service"]);
     await Bun.sleep(16_000);
-    const { hosts, links, matrix, lateMs } = await latency("pve2", "--for", "3s");
+    const { hosts, links, matrix, lateMs } = await latency("pve2", "--duration", "3s");
     expect(hosts[2]?.unknown).toMatch(/ssh/);
     expect(links.filter(({ from }) => from === "pve3")).toEqual([]);
     expect(fullMesh(matrix).links[2]?.[0]?.rttMs).toBeWithin(90, 93 + 2 * lateMs);
-    const text = await tailmox("pve2", "latency", "--for", "2s");
+    const text = await tailmox("pve2", "latency", "--duration", "2s");
     expect(text).toMatch(/^ {2}pve3 +\? +\? +-$/m);
     expect(text).toContain("!! Could not measure from pve3: ssh as root");
   });

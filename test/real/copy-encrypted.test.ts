@@ -12,7 +12,7 @@ describeLab("an encrypted guest", () => {
       `zfs destroy -r ${DATA} && echo secret-of-${host} | zfs create -o encryption=on -o keyformat=passphrase ${DATA}`,
     );
   const start = async () =>
-    (await lab.tailmox("pve1", "copy", "100", "pve2", "--rate", "30mbit", "--yes")).text;
+    (await lab.tailmox("pve1", "replicate", "100", "pve2", "--rate", "30mbit", "--yes")).text;
 
   beforeAll(async () => {
     lab = await twoSites("proof-copy-encrypted", "pve9");

@@ -113,7 +113,7 @@ describeLab("a Linux VM and a container keep their addresses", () => {
     await cutPower(lab, ["pve1"]);
     await waitForVotes(lab.plan, [lab.host("pve2")], { quorate: false, votes: 1 });
 
-    await succeeds(lab, "pve2", "failover pve1 --accept-risk alone alive");
+    await succeeds(lab, "pve2", "failover pve1 --accept-risk node-is-off alive");
 
     await expectOffsite(GUESTS);
     expect(await answerAt(placeOf(lab, "printer"), VM.address)).toBeUndefined();

@@ -139,7 +139,7 @@ describeLab("a node starts its guests without quorum", () => {
     const note = (dataset: string) => `/${dataset}/note`;
     const subvolume = `${DATA}/subvol-101-disk-0`;
     await failPower();
-    expect(await succeeds(lab, "pve2", "failover pve1 100 101 --accept-risk alone alive")).toContain(
+    expect(await succeeds(lab, "pve2", "failover pve1 100 101 --accept-risk node-is-off alive")).toContain(
       "without quorum",
     );
     await boot();

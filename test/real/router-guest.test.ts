@@ -106,12 +106,12 @@ describeLab("a node behind its own router guest", () => {
     await cutPower(lab, ["pve1"]);
     await waitForVotes(lab.plan, [lab.host("pve2")], { quorate: false, votes: 1 });
 
-    expect(await succeeds(lab, "pve2", "failover pve1 --accept-risk alone alive")).toContain(
+    expect(await succeeds(lab, "pve2", "failover pve1 --accept-risk node-is-off alive")).toContain(
       "router of pve1",
     );
     expect([await runningOn(lab, "pve2"), await routerOn("pve2")]).toEqual([[101], ""]);
 
-    await succeeds(lab, "pve2", "failover pve1 100 --accept-risk alone alive");
+    await succeeds(lab, "pve2", "failover pve1 100 --accept-risk node-is-off alive");
     expect(await routerOn("pve2")).not.toBe("");
   });
 

@@ -56,7 +56,7 @@ describeLab("a house with HA is lost", () => {
 
   test("a rehearsal sees the clones boot, and leaves guests and copies alone", async () => {
     await hostOf(100, ["pve1"]);
-    const text = await succeeds(lab, "pve2", "takeover pve1 --rehearse");
+    const text = await succeeds(lab, "pve2", "failover pve1 --test");
     expect(text).toContain("2 of 2 guests started");
     expect(await runningOn(lab, "pve1")).toEqual([100, 101]);
     for (const name of ["pve2", "pve3"]) {
@@ -74,7 +74,7 @@ describeLab("a house with HA is lost", () => {
     if (await isRunning(lab.plan, lab.host("pve1")))
       expect(await lab.sh("pve1", "stat -c %Y /proc/1")).not.toBe(boot);
     expect(await findingsOn(lab, "pve2")).toContain("rollback-ahead");
-    const text = await succeeds(lab, "pve2", "takeover pve1 --accept-risk alive");
+    const text = await succeeds(lab, "pve2", "failover pve1 --accept-risk alive");
     expect(text).toContain(`guest 100: already moved to ${home} by HA`);
     expect(text).toContain("guest 101: starts on pve3");
     await writers.start(home, "vm-100-disk-0");
@@ -107,10 +107,10 @@ describeLab("a house with HA is lost", () => {
   });
 
   test("a VM goes home live, and moves by a restart; with HA, too", async () => {
-    expect(await succeeds(lab, "pve2", "move 101 pve1 --rate 200mbit")).toContain("migrate it live");
+    expect(await succeeds(lab, "pve2", "migrate 101 pve1 --rate 200mbit")).toContain("migrate it live");
     expect(await runningOn(lab, "pve1")).toEqual([100, 101]);
     await lab.sh("pve1", "ha-manager rules remove home || ha-manager set vm:100 --delete group");
-    const text = await succeeds(lab, "pve2", "move --all --from pve1 pve2 --restart");
+    const text = await succeeds(lab, "pve2", "migrate --all --from pve1 pve2 --restart");
     expect(text).toMatch(/guest 100: running on pve2, after .*guest 101: running on pve2, after/);
     expect(await runningOn(lab, "pve1")).toEqual([]);
     expect(await runningOn(lab, "pve2")).toEqual([100, 101]);

@@ -67,7 +67,7 @@ describeLab("a house with a container and a linked clone is lost", () => {
     await lab.sh("pve1", `echo lost | zfs-exec dd of=/${SUBVOL}/lost conv=fsync; sync`);
     await crashHost(lab.plan, lab.host("pve1"));
     await waitForVotes(lab.plan, [lab.host("pve2")], { quorate: false, votes: 1 });
-    await succeeds(lab, "pve2", "takeover pve1 --accept-risk alone alive");
+    await succeeds(lab, "pve2", "failover pve1 --accept-risk node-is-off alive");
     expect(await runningOn(lab, "pve2")).toEqual([101]);
     expect(await hasContainer("pve2")).toBe(true);
     await writers.start("pve2", CLONE);
@@ -98,7 +98,7 @@ describeLab("a house with a container and a linked clone is lost", () => {
 
   test("both go home with what they wrote meanwhile, and their copies go on", async () => {
     await obeyShutdown(lab, "pve2", 101);
-    const text = await succeeds(lab, "pve1", "move 101 120 pve1 --rate 80mbit");
+    const text = await succeeds(lab, "pve1", "migrate 101 120 pve1 --rate 80mbit");
     expect(text).toMatch(/guest 101: running on pve1, after .*guest 120: running on pve1, after/);
     expect([await runningOn(lab, "pve2"), await hasContainer("pve2")]).toEqual([[], false]);
     await writers.expectAll("pve2", "pve1");

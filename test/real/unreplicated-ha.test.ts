@@ -98,7 +98,7 @@ describeLab("unreplicated data survives HA", () => {
     await crashHost(lab.plan, lab.host("pve1"));
     await untilWritable(lab, ["pve2", "pve3"]);
 
-    expect(await succeeds(lab, "pve2", "takeover pve1 --accept-risk alive")).toContain(
+    expect(await succeeds(lab, "pve2", "failover pve1 --accept-risk alive")).toContain(
       "HA has frozen this guest",
     );
 

@@ -7,7 +7,7 @@ import { z } from "zod";
 import { projectDir } from "../../lab/paths.ts";
 import { type Flag, flagName, isList } from "../../src/cli/command.ts";
 import { TOPICS } from "../../src/commands/help-pages.ts";
-import { MOVED } from "../../src/commands/help-synonyms.ts";
+import { COMMAND_TOPICS } from "../../src/commands/help-synonyms.ts";
 import { ERROR_CODES } from "../../src/error-codes.ts";
 import { SERVICES } from "../../src/services/table.ts";
 import { FILES } from "../../src/state/registry/registry.ts";
@@ -29,7 +29,7 @@ export async function offeredCommands() {
     for (const flag of Object.values(flags)) Object.assign(commands[line], await valuesOf(line, flag));
   }
   for (const [name, group] of TREE) if ("usual" in group) commands[name] = {};
-  return { commands, topics: Object.keys({ ...TOPICS, ...MOVED }), exitCodes: ERROR_CODES };
+  return { commands, topics: Object.keys({ ...TOPICS, ...COMMAND_TOPICS }), exitCodes: ERROR_CODES };
 }
 
 /** A flag is recorded with the first of these that it accepts. */

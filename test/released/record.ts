@@ -6,6 +6,7 @@ import { projectDir } from "../../lab/paths.ts";
 import { run } from "../../src/host/run.ts";
 import { STATE_FILES } from "../../src/state/registry/registry.ts";
 import { SHORT_VARIABLE } from "../slice.ts";
+import { documentedLines } from "./documented.ts";
 import { offeredCommands, offeredNames } from "./offered.ts";
 import { play, readMoment } from "./play.ts";
 import { RELEASED, type Recording, samplePath, storyPath } from "./recordings.ts";
@@ -56,6 +57,7 @@ const commands = join(projectDir, `test/unit/cli/released-${commit}.json`);
 await save(commands, await offeredCommands());
 await run([join(projectDir, "node_modules/.bin/biome"), "format", "--write", commands], inProject);
 await save(join(RELEASED, commit, "names.json"), offeredNames());
+await save(join(RELEASED, commit, "documented.json"), await documentedLines());
 
 for (const [name, story] of Object.entries(STORIES)) {
   console.log(`story ${name}`);

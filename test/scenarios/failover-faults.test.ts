@@ -18,7 +18,7 @@ import { allowVotes, logInWitness } from "./witness.ts";
 const GUESTS = [100, 101];
 const VOLUMES = GUESTS.map((id) => `vm-${id}-disk-0`);
 /** The tailnet calls a host online for minutes after its power has failed. */
-const FAIL_OVER = "takeover pve1 --accept-risk alive";
+const FAIL_OVER = "failover pve1 --accept-risk alive";
 const LOG = "/var/log/tailmox.log";
 
 /** Two nodes and a QDevice. Each test begins with two guests on pve1 that write, and have their replicas on pve2. */
@@ -33,7 +33,7 @@ describeLab("a failover loses no write", () => {
     for (const host of BOTH) expect((await lab.up(host)).exitCode).toBe(0);
     await logInWitness(lab);
     await allowVotes(lab, "tcp:5403");
-    await succeeds(lab, "pve1", "vote add root@witness");
+    await succeeds(lab, "pve1", "qdevice add root@witness");
     await lab.sh("pve1", `pvesm add zfspool local-zfs --pool ${DATA} --content images --sparse 1`);
     for (const id of GUESTS) await replicatedVm(lab, id);
     await lab.keep("copied");
@@ -118,7 +118,7 @@ describeLab("a failover loses no write", () => {
 
   test("when the host is back between two guests: each runs once, and the service ends the work", async () => {
     await losePower();
-    const signal = (name: string) => `pkill -${name} -f '^tailmox takeover pve1'`;
+    const signal = (name: string) => `pkill -${name} -f '^tailmox failover pve1'`;
     // From within the first move: the second follows sooner than anybody who reads the log can act.
     const stopping = `#!/bin/sh
       /usr/bin/mv "$@" || exit

@@ -40,7 +40,7 @@ const SUBVOL = `${DATA}/subvol-120-disk-0`;
 /** A boot sector that only halts, for the lab's scratch disk: ten QEMUs that look for one keep two cores busy. */
 const HALTS = String.raw`{ printf '\364\353\375'; head -c 507 /dev/zero; printf '\125\252'; }`;
 
-/** Two nodes without a QDevice. Each test continues the previous one. `takeover` is the former name of the command. */
+/** Two nodes without a QDevice. Each test continues the previous one. */
 describeLab("a site fails, and returns", () => {
   let lab: Fixture;
   let writers: Writers;
@@ -74,14 +74,14 @@ describeLab("a site fails, and returns", () => {
 
   test("bad input, and a host that is there, change nothing", async () => {
     const before = await Promise.all([lab.files("pve2"), ...BOTH.map(datasets)]);
-    await expectRefused("pve2", "takeover pve7", "E_NO_SUCH_NODE");
-    await expectRefused("pve2", "takeover pve2", "E_OWN_NODE");
-    await expectRefused("pve2", "takeover pve1", "E_NODE_ALIVE");
-    await expectRefused("pve2", "takeover pve1 999 --rehearse", "E_COPY_GUEST");
-    await expectRefused("pve2", "takeover --kept 100", "E_NOT_KEPT");
-    await expectRefused("pve2", "move 999 pve2", "E_COPY_GUEST");
-    await expectRefused("pve2", "move 100 pve7", "E_NO_SUCH_NODE");
-    expect(await succeeds(lab, "pve2", "move 100 pve2 --rate 1mbit --dry-run")).toContain("Dry run");
+    await expectRefused("pve2", "failover pve7", "E_NO_SUCH_NODE");
+    await expectRefused("pve2", "failover pve2", "E_OWN_NODE");
+    await expectRefused("pve2", "failover pve1", "E_NODE_ALIVE");
+    await expectRefused("pve2", "failover pve1 999 --test", "E_COPY_GUEST");
+    await expectRefused("pve2", "failover --unreplicated 100", "E_NOT_KEPT");
+    await expectRefused("pve2", "migrate 999 pve2", "E_COPY_GUEST");
+    await expectRefused("pve2", "migrate 100 pve7", "E_NO_SUCH_NODE");
+    expect(await succeeds(lab, "pve2", "migrate 100 pve2 --rate 1mbit --dry-run")).toContain("Dry run");
     expect(await Promise.all([lab.files("pve2"), ...BOTH.map(datasets)])).toEqual(before);
   });
 
@@ -89,19 +89,19 @@ describeLab("a site fails, and returns", () => {
     const before = await datasets("pve2");
     const { text } = await lab.tailmox(
       "pve2",
-      "takeover",
+      "failover",
       "pve1",
       "106",
-      "--rehearse",
-      "--wait",
-      "3",
+      "--test",
+      "--boot-timeout",
+      "3s",
       "--yes",
     );
     expect(text).toContain("106: the clone showed no sign of booting within 3");
     expect(await datasets("pve2")).toBe(before);
     expect(await lab.sh("pve2", "ls /etc/pve/qemu-server/")).toBe("");
     expect(await runningOn(lab, "pve2")).toEqual([]);
-    expect(await succeeds(lab, "pve2", "takeover")).toContain("0 of 1 guest started");
+    expect(await succeeds(lab, "pve2", "failover")).toContain("0 of 1 guest started");
   });
 
   test("the power fails at each moment of a run; no failover starts until that is confirmed", async () => {
@@ -125,16 +125,16 @@ describeLab("a site fails, and returns", () => {
     await crashHost(lab.plan, lab.host("pve1"));
     await waitForVotes(lab.plan, [lab.host("pve2")], { quorate: false, votes: 1 });
 
-    const plan = await succeeds(lab, "pve2", "takeover pve1 --all --dry-run");
+    const plan = await succeeds(lab, "pve2", "failover pve1 --all --dry-run");
     expect(plan).toMatch(/guest 100: starts on pve2 from a replica that is \d+ min old/);
     expect(plan).toContain("guest 102: its last replication run was interrupted");
     expect(plan).toMatch(/guest 110 cannot start: \w+ has no replica/);
-    await expectRefused("pve2", "takeover pve1 --accept-risk alive", "E_RISK");
+    await expectRefused("pve2", "failover pve1 --accept-risk alive", "E_RISK");
   });
 
   test("ten guests run on the remaining node within three minutes, in their boot order", async () => {
     const beganMs = performance.now();
-    await succeeds(lab, "pve2", "takeover pve1 --accept-risk alone alive");
+    await succeeds(lab, "pve2", "failover pve1 --accept-risk node-is-off alive");
     const tookMs = performance.now() - beganMs;
     console.log(`== ten guests: ${Math.round(tookMs / 1000)} s`);
     expect(tookMs).toBeLessThan(180_000);
@@ -146,13 +146,13 @@ describeLab("a site fails, and returns", () => {
     expect((await partialSyncs()).map(({ guest }) => guest).sort()).toEqual(["102", "105"]);
     await writers.start("pve2", ...WRITTEN);
     expect(await findingsOn(lab, "pve2")).toContain("takeover");
-    await expectRefused("pve2", "move 100 pve1", "E_MEMBER_UNREACHED");
+    await expectRefused("pve2", "migrate 100 pve1", "E_MEMBER_UNREACHED");
   });
 
   test("a guest that was moved by hand is reported, and its data saved, too", async () => {
     await lab.sh("pve2", "mv /etc/pve/nodes/pve1/lxc/120.conf /etc/pve/lxc/");
     expect(await findingsOn(lab, "pve2")).toContain("rollback-ahead");
-    expect(await succeeds(lab, "pve2", "takeover pve1")).toMatch(/already moved to pve2(?! by HA)/);
+    expect(await succeeds(lab, "pve2", "failover pve1")).toMatch(/already moved to pve2(?! by HA)/);
     expect(await findingsOn(lab, "pve2")).not.toContain("rollback-ahead");
   });
 
@@ -194,11 +194,11 @@ describeLab("a site fails, and returns", () => {
       `set -e; mkdir /root/files; echo photo >/root/files/new.jpg
       mkfs.ext4 -qF -d /root/files /dev/zvol/${DATA}/vm-100-disk-0`,
     );
-    const text = await succeeds(lab, "pve1", "takeover --kept 100");
+    const text = await succeeds(lab, "pve1", "failover --unreplicated 100");
     const folder = /On pve2: (\S+) new\.jpg/.exec(text)?.[1];
     expect(await lab.sh("pve2", `cat ${folder}/new.jpg`)).toBe("photo\n");
     expect(await lab.holds("pve2", `touch ${folder}/other`)).toBe(false);
-    await succeeds(lab, "pve1", "takeover --kept 100 --delete");
+    await succeeds(lab, "pve1", "failover --unreplicated 100 --delete");
     expect(await lab.sh("pve2", "ls /mnt/tailmox; zfs list -Ho name")).not.toContain("kept-100");
     expect((await failoversOn(lab, "pve2")).map(({ guest }) => guest)).toContain("101");
   });
@@ -207,7 +207,7 @@ describeLab("a site fails, and returns", () => {
     await lab.sh("pve2", "qm start 101");
     await writers.start("pve2", "vm-101-disk-0");
     await obeyShutdown(lab, "pve2", 101);
-    const text = await succeeds(lab, "pve1", "move 100 101 102 103 104 105 pve1 --restart");
+    const text = await succeeds(lab, "pve1", "migrate 100 101 102 103 104 105 pve1 --restart");
     expect(text).toMatch(/guest 101: running on pve1, after \d+ s of downtime/);
     expect(await runningOn(lab, "pve1")).toEqual([101]);
     expect(await runningOn(lab, "pve2")).toEqual([106, 107, 108, 109]);
@@ -215,7 +215,7 @@ describeLab("a site fails, and returns", () => {
     await writers.expectAll("pve2", "pve1", "vm-101-disk-0");
     await writers.forgetKept("pve2");
     for (const one of await partialSyncs())
-      await succeeds(lab, "pve2", `takeover --kept ${nameOf(one)} --delete`);
+      await succeeds(lab, "pve2", `failover --unreplicated ${nameOf(one)} --delete`);
     await deleteKept(lab);
     await writers.expectAll("pve1");
     expect(await datasets("pve2")).not.toContain("kept-");
@@ -223,7 +223,7 @@ describeLab("a site fails, and returns", () => {
 
   test("a guest without a replica gets one before it migrates", async () => {
     const written = await fillVolume(lab, "pve1", "vm-110-disk-0");
-    expect(await succeeds(lab, "pve1", "move 110 pve2 --rate 50mbit")).toContain(
+    expect(await succeeds(lab, "pve1", "migrate 110 pve2 --rate 50mbit")).toContain(
       "Migrated to pve2: guest 110",
     );
     expect(await checksumOf(lab, "pve2", "vm-110-disk-0")).toBe(written);

@@ -107,7 +107,7 @@ export async function runningOn({ sh }: Fixture, host: string): Promise<number[]
 
 export async function deleteKept(lab: Fixture, host = "pve2"): Promise<void> {
   for (const { guest } of await failoversOn(lab, host))
-    await succeeds(lab, host, `takeover --kept ${guest} --delete`);
+    await succeeds(lab, host, `failover --unreplicated ${guest} --delete`);
 }
 
 /** Words after it: the pid file of a VM, its volume, the first sector. Prints each sector once it is on the disk. */

@@ -32,7 +32,7 @@ export async function untilKept(lab: Fixture, node: string, guest: number): Prom
       (one) => one.guest === String(guest) && one.lost === node && !isOpen(decodeFailover(one)),
     ),
   );
-  if (!record) throw new Error(await lab.sh(node, "tailmox takeover; journalctl -u 'tailmox-*' -n 60"));
+  if (!record) throw new Error(await lab.sh(node, "tailmox failover; journalctl -u 'tailmox-*' -n 60"));
   if (record.keeper === node) await untilSaved(lab, node);
   return Promise.all(record.kept.map((one) => checksumOf(lab, one.node, basename(one.dataset))));
 }
@@ -40,7 +40,7 @@ export async function untilKept(lab: Fixture, node: string, guest: number): Prom
 /** Gives quorum to the only node that runs. */
 export async function recoverAlone(lab: Fixture, node: string): Promise<void> {
   await waitForVotes(lab.plan, [lab.host(node)], { quorate: false, votes: 1 });
-  await succeeds(lab, node, "recover --accept-risk alone alive");
+  await succeeds(lab, node, "recover --accept-risk node-is-off alive");
   await until(lab, node, "mkdir /etc/pve/writable && rmdir /etc/pve/writable");
 }
 

@@ -67,7 +67,7 @@ describeLab("tailmox leave", () => {
     await bootHost(fixture.plan, fixture.host("pve2"));
     const removed = await fixture.tailmox("pve2", "leave", "--yes");
     expect(removed.text).toContain("E_RISK, exit 3");
-    expect((await fixture.tailmox("pve2", "leave", "--yes", "--accept-risk", "alone")).exitCode).toBe(0);
+    expect((await fixture.tailmox("pve2", "leave", "--yes", "--accept-risk", "no-contact")).exitCode).toBe(0);
     expect(await fixture.sh("pve2", "ls /etc/pve/nodes; ls /etc/pve/qemu-server")).toBe("pve2\n200.conf\n");
     await fixture.sh("pve2", VERIFY_CERTIFICATE);
   });

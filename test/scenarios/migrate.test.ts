@@ -31,7 +31,7 @@ describeLab("a migration that goes wrong ends with the guest running", () => {
   const signalDuringShutdown = (signal: string) =>
     lab.sh(
       "pve1",
-      `tailmox move 100 pve2 --restart --yes >/tmp/move.out 2>&1 & move=$!
+      `tailmox migrate 100 pve2 --restart --yes >/tmp/move.out 2>&1 & move=$!
       until [ -e /tmp/asked ]; do sleep 0.2; done; rm /tmp/asked
       kill -${signal} $move; wait $move; cat /tmp/move.out`,
     );
@@ -39,7 +39,7 @@ describeLab("a migration that goes wrong ends with the guest running", () => {
   test("a VM that does not start on the target is moved back, and replication goes on", async () => {
     await wrapQm("pve2", '[ "$1" != start ] || { echo "start failed: no KVM" >&2; exit 255; }');
     await obeyShutdown(lab, "pve1", 100);
-    const { exitCode, text } = await lab.tailmox("pve1", "move", "100", "pve2", "--restart", "--yes");
+    const { exitCode, text } = await lab.tailmox("pve1", "migrate", "100", "pve2", "--restart", "--yes");
     await unwrapQm("pve2");
     expect(text).toContain("guest 100 was not migrated to pve2, and is running on pve1");
     expect(exitCode).toBe(5);
@@ -69,7 +69,7 @@ describeLab("a migration that goes wrong ends with the guest running", () => {
     expect((await lab.tailmox("pve2", "doctor")).text).toContain(
       "the migration of guest 100 to pve2 has not finished",
     );
-    expect(await succeeds(lab, "pve2", "move 100 pve2")).toContain("running on pve2");
+    expect(await succeeds(lab, "pve2", "migrate 100 pve2")).toContain("running on pve2");
     expect(await running()).toEqual([[], [100]]);
     expect((await lab.tailmox("pve2", "doctor")).exitCode).toBe(0);
   });

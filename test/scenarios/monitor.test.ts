@@ -205,7 +205,7 @@ const message = z.object({ title: z.string(), text: z.string() });
 
 const TEST_TITLE = /^Test of the tailmox monitor on (\w+)$/;
 
-const OFF = ["monitor", "off", "--forget", "--yes"];
+const OFF = ["monitor", "off", "--purge", "--yes"];
 const ON = ["monitor", "on", "--yes", "--after", "20s", "--webhook-file", "/root/webhook"];
 
 /** As vzdump leaves it (docs/dev/facts/proxmox.md#backups): the lab has none. */

@@ -27,7 +27,7 @@ describeLab("a failover after a sync that has reached only one of two disks", ()
   afterAll(() => lab.close());
 
   test("starts both disks from the sync before it, and saves the later data", async () => {
-    await succeeds(lab, "pve1", "vote add root@witness");
+    await succeeds(lab, "pve1", "qdevice add root@witness");
     await untilWritable(lab, BOTH, 3);
     const complete = await Promise.all(DISKS.map((disk) => fillVolume(lab, "pve1", disk)));
     await succeeds(lab, "pve1", `replicate 100 pve2 --rate 50mbit --schedule ${lateSchedule()}`);

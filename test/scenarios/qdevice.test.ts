@@ -9,7 +9,7 @@ import { expectFirst } from "./findings.ts";
 import { dropPackets, type Fixture, type Said, startFixture } from "./fixture.ts";
 import { allowVotes, logIn, logInWitness } from "./witness.ts";
 
-/** Two nodes, and a small Debian machine at a third site. `vote` is the former name of the command. */
+/** Two nodes, and a small Debian machine at a third site. */
 describeLab("tailmox qdevice", () => {
   let fixture: Fixture;
 
@@ -37,7 +37,7 @@ describeLab("tailmox qdevice", () => {
   test("comes to a good end whichever change it is killed at, with packages from apt", async () => {
     await allowVotes(fixture, "tcp:5403");
     await fixture.sh("pve2", "apt-get remove -y corosync-qdevice");
-    const argv = ["vote", "add", "root@witness", "--yes"];
+    const argv = ["qdevice", "add", "root@witness", "--yes"];
     const cuts = await cutEachChangeOnce(fixture, {
       host: "pve1",
       argv,
@@ -77,13 +77,13 @@ describeLab("tailmox qdevice", () => {
       "pve2",
       `timeout 90 sh -c 'until corosync-quorumtool -s | grep -E "^Nodes: +1$"; do sleep 0.2; done'`,
     );
-    expect((await fixture.tailmox("pve2", "vote", "remove", "--yes")).text).toContain("pve1 is offline");
+    expect((await fixture.tailmox("pve2", "qdevice", "remove", "--yes")).text).toContain("pve1 is offline");
     await bootHost(fixture.plan, fixture.host("pve1"));
     await expectVotes();
   });
 
   test("is removed without a trace", async () => {
-    expect((await fixture.tailmox("pve1", "vote", "remove", "--yes")).exitCode).toBe(0);
+    expect((await fixture.tailmox("pve1", "qdevice", "remove", "--yes")).exitCode).toBe(0);
     await waitForVotes(fixture.plan, members(), { quorate: true, votes: 2 });
     for (const host of ["pve1", "pve2"]) {
       expect(await fixture.holds(host, "grep -q device /etc/corosync/corosync.conf")).toBe(false);
@@ -93,7 +93,7 @@ describeLab("tailmox qdevice", () => {
   });
 
   test("is one too many where a third node joined by hand", async () => {
-    expect((await fixture.tailmox("pve1", "vote", "add", "root@witness", "--yes")).exitCode).toBe(0);
+    expect((await fixture.tailmox("pve1", "qdevice", "add", "root@witness", "--yes")).exitCode).toBe(0);
     const address = await logIn(fixture, "pve3", "tag:tailmox");
     const key = (await fixture.sh("pve3", "cat /root/.ssh/id_rsa.pub")).trim();
     await fixture.sh("pve1", `echo '${key}' >> /etc/pve/priv/authorized_keys`);
@@ -110,7 +110,7 @@ describeLab("tailmox qdevice", () => {
     await expectFirst(fixture, "pve1", "lan-name pve3");
     expect((await fixture.up("pve3")).exitCode).toBe(0);
     await expectFirst(fixture, "pve1", "vote-odd");
-    expect((await fixture.tailmox("pve1", "vote", "remove", "--yes")).exitCode).toBe(0);
+    expect((await fixture.tailmox("pve1", "qdevice", "remove", "--yes")).exitCode).toBe(0);
     await waitForVotes(fixture.plan, members(), { quorate: true, votes: 3 });
   });
 
@@ -119,7 +119,7 @@ describeLab("tailmox qdevice", () => {
   const members = () => ["pve1", "pve2"].map((name) => fixture.host(name));
 
   async function refusal(host: string): Promise<string> {
-    const { exitCode, text } = await fixture.tailmox("pve1", "vote", "add", host, "--yes");
+    const { exitCode, text } = await fixture.tailmox("pve1", "qdevice", "add", host, "--yes");
     expect(exitCode).not.toBe(0);
     return text;
   }

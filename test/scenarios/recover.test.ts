@@ -34,7 +34,7 @@ describeLab("tailmox recover", () => {
     // The tailnet calls it online for minutes after a power cut.
     await cutEachChangeOnce(fixture, {
       host: "pve1",
-      argv: ["recover", "--yes", "--accept-risk", "alone", "alive"],
+      argv: ["recover", "--yes", "--accept-risk", "node-is-off", "alive"],
       fault: "SIGKILL",
       settle: () => votes(["pve1"], 1),
       isDone: ({ exitCode, text }) => exitCode === 0 || text.includes("has quorum without pve2"),

@@ -56,7 +56,13 @@ describeLab("tailmox remove", () => {
     await expectRemoved();
     await expectFirst(fixture, "pve1", "removed pve3");
     await expectFirst(fixture, "pve3", "shut-out pve3");
-    const { exitCode, text } = await fixture.tailmox("pve3", "recover", "--accept-risk", "alone", "--yes");
+    const { exitCode, text } = await fixture.tailmox(
+      "pve3",
+      "recover",
+      "--accept-risk",
+      "node-is-off",
+      "--yes",
+    );
     expect(exitCode).toBe(4);
     expect(text).toContain("E_NODE_ALIVE");
   });

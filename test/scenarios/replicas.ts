@@ -33,15 +33,15 @@ export async function makeVm(fixture: Fixture, id: number, mib: number): Promise
   await fixture.sh("pve1", "zpool sync; sync");
 }
 
-/** `tailmox copy WORDS --yes`, which has to succeed; gives what it said. */
+/** `tailmox replicate WORDS --yes`, which has to succeed; gives what it said. */
 export async function copy(fixture: Fixture, words: string, host = "pve1"): Promise<string> {
   const { exitCode, text } = await fixture.tailmox(
     host,
-    "copy",
+    "replicate",
     ...words.split(" ").filter(Boolean),
     "--yes",
   );
-  if (exitCode !== 0) throw new Error(`tailmox copy ${words}: ${text}`);
+  if (exitCode !== 0) throw new Error(`tailmox replicate ${words}: ${text}`);
   return text.replace(/ +/g, " ");
 }
 

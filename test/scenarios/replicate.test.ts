@@ -15,7 +15,6 @@ import {
 import { checksumOf, fillVolume } from "./volumes.ts";
 
 /** Each test goes on where the one before ended. */
-/** `copy` and its flags are the former names, which must keep working. */
 describeLab("tailmox replicate", () => {
   let lab: Fixture;
   beforeAll(async () => {
@@ -27,7 +26,7 @@ describeLab("tailmox replicate", () => {
   const jobs = () => lab.sh("pve1", "cat /etc/pve/replication.cfg 2>/dev/null || true");
 
   async function expectRefused(words: string, code: string, host = "pve1"): Promise<void> {
-    const { text } = await lab.tailmox(host, "copy", ...words.split(" "), "--yes");
+    const { text } = await lab.tailmox(host, "replicate", ...words.split(" "), "--yes");
     expect(text).toContain(code);
     expect(text).toContain("Nothing was changed");
   }
@@ -45,8 +44,8 @@ describeLab("tailmox replicate", () => {
     await lab.sh("pve2", `zfs set quota=10M ${DATA}`);
     await expectRefused("100 pve2 --rate 50mbit", "E_COPY_ROOM");
     await lab.sh("pve2", `zfs set quota=none ${DATA}`);
-    await expectRefused("100 pve2 --rate 50mbit --by-disk /mnt", "E_COPY_DISK");
-    await expectRefused("--from-disk /mnt", "E_COPY_DISK", "pve2");
+    await expectRefused("100 pve2 --rate 50mbit --seed-to /mnt", "E_COPY_DISK");
+    await expectRefused("--seed-from /mnt", "E_COPY_DISK", "pve2");
     const plan = await copy(lab, "--all pve2 --rate 1mbit --dry-run");
     expect(plan).toContain("send 17 MB from pve1 to pve2 at 1 Mbit/s: about 2 min");
     expect(plan).toContain("190 is skipped");
@@ -88,8 +87,8 @@ describeLab("tailmox replicate", () => {
     expect(await lab.sh("pve2", `zfs get -Ho value origin ${DATA}/vm-101-disk-0`)).toContain(
       "base-900-disk-0@__base__",
     );
-    await expectRefused("--stop 900 pve2", "E_COPY_IN_THE_WAY");
-    await copy(lab, "--stop 900 101 pve2");
+    await expectRefused("--remove 900 pve2", "E_COPY_IN_THE_WAY");
+    await copy(lab, "--remove 900 101 pve2");
     expect(await datasets("pve2")).not.toMatch(/-900-|-101-/);
   });
 
@@ -111,14 +110,14 @@ describeLab("tailmox replicate", () => {
     await makeVm(lab, 103, 16);
     await makeVm(lab, 104, 80);
     for (const host of BOTH) await lab.sh(host, "mount -t tmpfs usb /mnt");
-    await copy(lab, "103 104 pve2 --rate 80mbit --by-disk /mnt");
+    await copy(lab, "103 104 pve2 --rate 80mbit --seed-to /mnt");
     expect(await copy(lab, "")).toContain("waiting for the seed disk");
     const ssh = "ssh -o UserKnownHostsFile=/etc/pve/nodes/pve2/ssh_known_hosts pve2";
     await lab.sh("pve1", `tar -c -C /mnt . | ${ssh} tar -x -C /mnt`);
     await lab.sh("pve2", "echo scratch | tee -a /mnt/tailmox-copy/104-to-pve2/*/000001-*");
     await fillVolume(lab, "pve1", "vm-103-disk-0", 2);
     const before = await sentBytes(lab);
-    const { text } = await lab.tailmox("pve2", "copy", "--from-disk", "/mnt", "--yes");
+    const { text } = await lab.tailmox("pve2", "replicate", "--seed-from", "/mnt", "--yes");
     expect(text).toMatch(/guest 103: imported.*is damaged.*tailmox replicate 104 pve2/);
     await copy(lab, "104 pve2 --rate 80mbit");
     await expectReplicated(lab, "vm-103-disk-0", "vm-104-disk-0");
@@ -126,7 +125,7 @@ describeLab("tailmox replicate", () => {
   });
 
   test("a replica that was kept continues incrementally", async () => {
-    await copy(lab, "--stop --keep 104 pve2");
+    await copy(lab, "--remove --keep 104 pve2");
     expect(await jobs()).not.toContain("104-");
     await fillVolume(lab, "pve1", "vm-104-disk-0", 2);
     const before = await sentBytes(lab);
@@ -136,11 +135,11 @@ describeLab("tailmox replicate", () => {
   });
 
   test("what was written on the target is neither overwritten nor deleted", async () => {
-    await copy(lab, "--stop --keep 103 pve2");
+    await copy(lab, "--remove --keep 103 pve2");
     const written = await fillVolume(lab, "pve2", "vm-103-disk-0");
     await lab.sh("pve2", "zpool sync");
     await expectRefused("103 pve2 --rate 80mbit", "E_COPY_IN_THE_WAY");
-    expect(await copy(lab, "--stop 103 pve2")).toContain("vm-103-disk-0 stays on pve2");
+    expect(await copy(lab, "--remove 103 pve2")).toContain("vm-103-disk-0 stays on pve2");
     expect(await checksumOf(lab, "pve2", "vm-103-disk-0")).toBe(written);
   });
 
@@ -151,17 +150,17 @@ describeLab("tailmox replicate", () => {
     expect(await datasets("pve2")).not.toContain("vm-100-disk-2");
   });
 
-  test("outside its hours nothing is sent; --stop leaves the guest as it was", async () => {
+  test("outside its hours nothing is sent; --remove leaves the guest as it was", async () => {
     await makeVm(lab, 105, 32);
     const own = await checksumOf(lab, "pve1", "vm-105-disk-0");
     const later = (hours: number) => `${(new Date().getUTCHours() + hours) % 24}:00`;
-    await copy(lab, `105 pve2 --rate 4mbit --only ${later(3)}-${later(5)}`);
+    await copy(lab, `105 pve2 --rate 4mbit --window ${later(3)}-${later(5)}`);
     await Bun.sleep(8_000);
     expect(await datasets("pve2")).not.toContain("vm-105");
     await copy(lab, "105 pve2 --rate 4mbit");
     await untilSent(lab, 4e6);
     expect(await copy(lab, "")).toMatch(/pve2: initial sync, [1-9]\d? % of 34 MB, needs about 1 min/);
-    await copy(lab, "--stop --all pve2");
+    await copy(lab, "--remove --all pve2");
     expect(await datasets("pve2")).not.toMatch(/vm-10[045]/);
     expect(await datasets("pve1")).not.toMatch(/vm-10[045]-disk-[01]@__/);
     expect(await jobs()).not.toContain("target pve2");

@@ -13,7 +13,7 @@ import { checksumOf, fillVolume } from "./volumes.ts";
 const HOME = ["pve1", "pve2"];
 const ALL = [...HOME, "far"];
 const DISK = "vm-100-disk-0";
-const FAIL_OVER = "takeover pve1 --accept-risk alone alive";
+const FAIL_OVER = "failover pve1 --accept-risk node-is-off alive";
 
 /** Two nodes share a LAN, and the third is at another site. Each test continues where the previous one ended. */
 describeLab("three nodes at two sites keep unreplicated data", () => {
@@ -82,7 +82,7 @@ describeLab("three nodes at two sites keep unreplicated data", () => {
     await switchOn(lab, ["pve2"]);
     await untilWritable(lab, ["pve2", "far"]);
 
-    expect(await succeeds(lab, "far", "copy")).toMatch(/pve2 +\d+ min ago/);
+    expect(await succeeds(lab, "far", "replicate")).toMatch(/pve2 +\d+ min ago/);
     await succeeds(lab, "far", "remove pve1 --accept-risk alive");
     expect(await untilKept(lab, "pve2", 100)).toEqual([newer]);
     await untilSaved(lab, "far");

@@ -104,7 +104,7 @@ describeLab("two nodes keep unreplicated data, whoever moves the guest", () => {
       "mv /root/tailmox-compare.service /etc/systemd/system/; systemctl daemon-reload; systemctl restart tailmox-protect",
     );
     expect(await untilKept(lab, "pve1", 100)).toEqual([lastWrites]);
-    await until(lab, "pve1", "tailmox takeover | grep 'saved: .* from guest 120'");
+    await until(lab, "pve1", "tailmox failover | grep 'saved: .* from guest 120'");
     expect(await lab.sh("pve2", `zfs mount -a; zfs-exec sh -c 'cat /${DATA}/kept-120-*/new'`)).toBe("new\n");
     await untilReleased(lab, ...BOTH);
     expect(await findingsOn(lab, "pve2")).toContain("kept");
@@ -114,16 +114,16 @@ describeLab("two nodes keep unreplicated data, whoever moves the guest", () => {
 
   test("a whole disk is called one, and --delete alone does not destroy it", async () => {
     expect(await untilKept(lab, "pve1", 101)).toEqual([wholeDisk]);
-    expect(await succeeds(lab, "pve2", "takeover")).toContain("saved: 1 whole disk from guest 101");
+    expect(await succeeds(lab, "pve2", "failover")).toContain("saved: 1 whole disk from guest 101");
 
-    const refused = await lab.tailmox("pve2", "takeover", "--kept", "101", "--delete", "--yes");
+    const refused = await lab.tailmox("pve2", "failover", "--unreplicated", "101", "--delete", "--yes");
 
     expect(refused).toMatchObject({
       exitCode: 3,
       text: expect.stringContaining("would destroy a whole disk"),
     });
     expect(await untilKept(lab, "pve1", 101)).toEqual([wholeDisk]);
-    expect(await succeeds(lab, "pve2", "takeover --kept 101")).toContain("zfs rename");
+    expect(await succeeds(lab, "pve2", "failover --unreplicated 101")).toContain("zfs rename");
   });
 
   test("a damaged record stops leave, and its fix lists the saved data again", async () => {
@@ -134,11 +134,11 @@ describeLab("two nodes keep unreplicated data, whoever moves the guest", () => {
     await lab.sh("pve2", `mv ${FAILOVERS_FILE} /root/`);
     for (const node of BOTH) await lab.sh(node, "systemctl restart tailmox-protect");
 
-    await until(lab, "pve2", "[ $(tailmox takeover | grep -c ' saved: ') = 3 ]");
-    for (const guest of [100, 120]) await succeeds(lab, "pve2", `takeover --kept ${guest} --delete`);
-    expect(await succeeds(lab, "pve2", "takeover --kept 101 --delete --accept-risk whole-disk")).toContain(
-      "WHOLE DISK",
-    );
+    await until(lab, "pve2", "[ $(tailmox failover | grep -c ' saved: ') = 3 ]");
+    for (const guest of [100, 120]) await succeeds(lab, "pve2", `failover --unreplicated ${guest} --delete`);
+    expect(
+      await succeeds(lab, "pve2", "failover --unreplicated 101 --delete --accept-risk whole-disk"),
+    ).toContain("WHOLE DISK");
     for (const node of BOTH)
       expect(await lab.sh(node, "zfs list -Ho name,userrefs -t all")).not.toMatch(/kept-|\t[1-9]/);
   });
@@ -148,7 +148,7 @@ describeLab("two nodes keep unreplicated data, whoever moves the guest", () => {
     await lab.sh("pve1", "zpool sync; sync");
     await crash("pve2");
     await recoverAlone(lab, "pve1");
-    await succeeds(lab, "pve1", "takeover pve2 100 --accept-risk alone alive");
+    await succeeds(lab, "pve1", "failover pve2 100 --accept-risk node-is-off alive");
     const afterFailover = await fillVolume(lab, "pve1", DISK);
     await crash("pve1");
     await boot("pve2");
@@ -156,7 +156,7 @@ describeLab("two nodes keep unreplicated data, whoever moves the guest", () => {
     await makePveWin(lab, "pve2");
     const afterRecovery = await fillVolume(lab, "pve2", DISK);
     // Its own quorum does not prove to pve2 that the guest was not failed over.
-    await until(lab, "pve2", "tailmox takeover | grep 'pve1 is offline'");
+    await until(lab, "pve2", "tailmox failover | grep 'pve1 is offline'");
     expect(await lab.holds("pve2", HAS_PIN)).toBe(true);
     await expect(removePackage("pve2")).rejects.toThrow("nothing else would release those holds");
 
@@ -167,7 +167,7 @@ describeLab("two nodes keep unreplicated data, whoever moves the guest", () => {
     expect(await Promise.all(BOTH.map((node) => runningOn(lab, node)))).toEqual([[100], []]);
     await lab.sh("pve1", "pvesr run --id 100-0");
     for (const node of BOTH) expect(await checksumOf(lab, node, DISK)).toBe(afterFailover);
-    await succeeds(lab, "pve2", "takeover --kept 100 --delete");
+    await succeeds(lab, "pve2", "failover --unreplicated 100 --delete");
   });
 
   test("removing the package removes the protection, and doctor --fix installs it again", async () => {
@@ -184,7 +184,7 @@ describeLab("two nodes keep unreplicated data, whoever moves the guest", () => {
     await crash("pve1");
     await until(lab, "pve2", HAS_PIN);
 
-    await succeeds(lab, "pve2", "leave --accept-risk alone");
+    await succeeds(lab, "pve2", "leave --accept-risk no-contact");
     await succeeds(lab, "pve2", "undo");
 
     expect(await lab.sh("pve2", "zfs list -Ho name,userrefs -t all")).not.toMatch(/tailmox|\t[1-9]/);

@@ -52,16 +52,16 @@ describeLab("two nodes with real ZFS and a QDevice survive the loss of one node"
   });
   afterAll(() => lab.close());
 
-  test("vote add gives the cluster a third vote", async () => {
-    await succeeds(lab, "pve1", "vote add root@witness");
+  test("qdevice add gives the cluster a third vote", async () => {
+    await succeeds(lab, "pve1", "qdevice add root@witness");
 
     await untilWritable(lab, BOTH, 3);
   });
 
-  test("copy replicates a guest to the other node", async () => {
+  test("replicate sends a guest to the other node", async () => {
     replicated = await fillVolume(lab, "pve1", DISK);
 
-    await succeeds(lab, "pve1", `copy 100 pve2 --rate 50mbit --schedule ${lateSchedule()}`);
+    await succeeds(lab, "pve1", `replicate 100 pve2 --rate 50mbit --schedule ${lateSchedule()}`);
 
     await untilReplicated("pve1", "pve2");
     expect(await checksumOf(lab, "pve2", DISK)).toBe(replicated);
@@ -86,9 +86,9 @@ describeLab("two nodes with real ZFS and a QDevice survive the loss of one node"
     await untilWritable(lab, ["pve2"], 2);
   });
 
-  test("takeover starts the guest from its replica", async () => {
+  test("failover starts the guest from its replica", async () => {
     // The tailnet reports a node as online for minutes after its power has failed.
-    await succeeds(lab, "pve2", "takeover pve1 --accept-risk alive");
+    await succeeds(lab, "pve2", "failover pve1 --accept-risk alive");
 
     expect(await runningOn(lab, "pve2")).toEqual([100]);
     expect(await checksumOf(lab, "pve2", DISK)).toBe(replicated);
@@ -150,8 +150,8 @@ describeLab("two nodes with real ZFS and a QDevice survive the loss of one node"
     await until(lab, "pve1", "tailmox doctor --space | grep 'keeps no data and no holds'");
   });
 
-  test("vote remove leaves a quorate cluster with two votes", async () => {
-    await succeeds(lab, "pve1", "vote remove");
+  test("qdevice remove leaves a quorate cluster with two votes", async () => {
+    await succeeds(lab, "pve1", "qdevice remove");
 
     await waitForVotes(lab.plan, BOTH.map(lab.host), { quorate: true, votes: 2 });
     for (const node of BOTH) {
@@ -160,12 +160,12 @@ describeLab("two nodes with real ZFS and a QDevice survive the loss of one node"
     }
   });
 
-  /** Waits until `tailmox copy` lists the guest with a finished initial sync and one working replication job. */
+  /** Waits until `tailmox replicate` lists the guest with a finished initial sync and one working replication job. */
   async function untilReplicated(node: string, target: string): Promise<void> {
     const replicas = [{ place: target, time: expect.any(Number), failed: false, enabled: true }];
     const wanted = { result: { guests: [{ guest: "100", node, firstCopies: [], replicas }] } };
     const check = async () =>
-      expect(JSON.parse(await lab.sh(node, "tailmox copy --json"))).toMatchObject(wanted);
+      expect(JSON.parse(await lab.sh(node, "tailmox replicate --json"))).toMatchObject(wanted);
     const passes = () =>
       check().then(
         () => true,
@@ -175,17 +175,17 @@ describeLab("two nodes with real ZFS and a QDevice survive the loss of one node"
     if (!(await poll(180_000, 1_000, passes))) await check();
   }
 
-  /** Reads every volume that `tailmox takeover` lists as saved. */
+  /** Reads every volume that `tailmox failover` lists as saved. */
   async function savedChecksums(): Promise<string[]> {
-    const { takeovers } = takeoverList.parse(
-      JSON.parse(await lab.sh("pve2", "tailmox takeover --json")),
+    const { failovers } = failoverList.parse(
+      JSON.parse(await lab.sh("pve2", "tailmox failover --json")),
     ).result;
-    const volumes = takeovers.flatMap(({ kept }) => kept);
-    return Promise.all(volumes.map(({ node, dataset }) => checksumOf(lab, node, basename(dataset))));
+    const volumes = failovers.flatMap(({ savedDisks }) => savedDisks);
+    return Promise.all(volumes.map(({ node, volume }) => checksumOf(lab, node, basename(volume))));
   }
 });
 
-const savedVolume = z.object({ node: z.string(), dataset: z.string() });
-const takeoverList = z.object({
-  result: z.object({ takeovers: z.array(z.object({ kept: z.array(savedVolume) })) }),
+const savedVolume = z.object({ node: z.string(), volume: z.string() });
+const failoverList = z.object({
+  result: z.object({ failovers: z.array(z.object({ savedDisks: z.array(savedVolume) })) }),
 });

@@ -6,7 +6,7 @@ import type { Command } from "commander";
 import { projectDir } from "../../lab/paths.ts";
 import { WRITTEN } from "../../scripts/docs.ts";
 import { TOPICS } from "../../src/commands/help-pages.ts";
-import { pageOf, sectionAt } from "../../src/commands/help-places.ts";
+import { sectionAt } from "../../src/commands/help-places.ts";
 import { makeProgram } from "../../src/program.ts";
 
 test.each(Object.entries(WRITTEN))(
@@ -30,8 +30,7 @@ test("every `tailmox help TOPIC (Heading)` in messages and documents is there", 
       file !== "src/commands/help.ts" &&
       [...text.matchAll(/tailmox help ([a-z][\w-]*)(?: \(([A-Z][^)]+)\))?/g)].some(
         ([, topic = "", heading]) => {
-          // Advice uses the primary topics. Files on hosts keep their old ones.
-          const page = text.includes("Written by tailmox") ? pageOf(topic) : sectionAt(topic)?.text;
+          const page = sectionAt(topic)?.text;
           return page === undefined || (heading !== undefined && !page.includes(`## ${heading}\n`));
         },
       ),

@@ -10,7 +10,7 @@ const DESTRUCTIVE = new RegExp(
   [
     /zfs (?:destroy|rollback|release)|pvesr (?:delete|enable)|pvesm (?:free|remove)/,
     /(?:qm|pct) (?:destroy|rollback|delsnapshot)|pveceph purge|pvenode cert delete|apt(?:-get)? purge tail/,
-    /STORAGE --delete|--(?:kept|unreplicated) \S+ --delete|tailmox (?:copy --stop|replicate --remove)|tailmox testbed (?:destroy|revert)|rm -rf? \/(?:etc|var)/,
+    /STORAGE --delete|--unreplicated \S+ --delete|tailmox replicate --remove|tailmox testbed (?:destroy|revert)|rm -rf? \/(?:etc|var)/,
   ]
     .map(({ source }) => source)
     .join("|"),

@@ -34,7 +34,7 @@ test("every command line that is written out in a unit starts a service", () => 
 
 test.each([
   ["guest list --boot", "guest --boot"],
-  ["--verbose failover --compare", "takeover --compare"],
+  ["--verbose takeover --compare", "takeover --compare"],
   ["failover --scheduled=run", "failover --scheduled run"],
   ["config apply --dry-run --updated", "config apply --updated --dry-run"],
 ])("tailmox %s starts the same service as tailmox %s", (typed, line) => {

@@ -29,11 +29,14 @@ describe("tailmox", () => {
 
   test.each([
     [["up", "--frob"], "unknown option '--frob'"],
-    [["copy", "100"], "followed by the node"],
+    [["replicate", "100"], "followed by the node"],
     [["replicate", "--auto", "pve2"], "--auto takes no VMID or node"],
     [["replicate", "--auto", "--remove"], "--remove cannot be combined with --auto"],
-    [["copy", "100", "pve2", "--keep"], "--keep needs --remove"],
-    [["copy", "100", "pve2", "--schedule", "8-17:00"], "--schedule: Proxmox does not accept this schedule"],
+    [["replicate", "100", "pve2", "--keep"], "--keep needs --remove"],
+    [
+      ["replicate", "100", "pve2", "--schedule", "8-17:00"],
+      "--schedule: Proxmox does not accept this schedule",
+    ],
     [["upp"], "Did you mean up?"],
     [["up", "--login-server", "headscale"], "--login-server: Invalid URL"],
     [["up", "--cluster-name", "much-too-long-a-name"], "--cluster-name: 1 to 15 letters"],

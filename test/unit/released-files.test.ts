@@ -185,8 +185,8 @@ describe("what e4c9c5b4 wrote is read", () => {
   });
 });
 
-/** The schemas of 4ea26a3, c7967ee and 890053c drop unknown fields, so they read a file to which only a version was added. */
-describe("what this release writes differs from earlier releases only by the version", () => {
+/** 4ea26a3, c7967ee and 890053c wrote no version into their files. */
+describe("a file without a version keeps its content, and gains the version", () => {
   const recorded = ["4ea26a3", "c7967ee"].flatMap(statesOf);
   const address = { link0: "192.168.1.11", published: "192.168.1.11" };
   const samples: readonly (readonly [StateFile<unknown>, object])[] = [
@@ -204,7 +204,7 @@ describe("what this release writes differs from earlier releases only by the ver
     ...samples.map(([file, value]) => [file.path, "890053c", file, JSON.stringify(value)] as const),
   ])("%s of %s", (_path, _commit, file, text) => {
     const written = JSON.parse(formatState(file, parseState(file, text)));
-    // Only 4ea26a3 wrote `applyUnit`, and its own reader treats it as optional.
+    // Only 4ea26a3 wrote `applyUnit`, which nothing reads.
     const { applyUnit: _, ...fields } = JSON.parse(text);
     expect(written).toMatchObject({ ...fields, schemaVersion: 1 });
   });

@@ -1,7 +1,7 @@
 /**
- * The present code plays the stories that were recorded with each release. Scripts read what it prints, and that release
- * may run on another node and read what it writes, so nothing of a recording may be missing. Do not record a release again
- * to make these tests pass: see docs/dev/releasing.md#record-a-release.
+ * The present code plays the stories that were recorded with each release. It must print all that the last release did,
+ * apart from the upgrade steps, and name its volumes and jobs as every release did. Do not record a release again to make
+ * these tests pass: see docs/dev/releasing.md#record-a-release.
  */
 
 import { describe, expect, test } from "bun:test";
@@ -9,7 +9,7 @@ import { parseJson } from "../../src/host/json.ts";
 import { brokenFields, outsideLists, type Shape, seriesIn, shapeOf } from "../released/compare.ts";
 import type { Moment } from "../released/moments.ts";
 import { type Notes, play } from "../released/play.ts";
-import { readRecording, storiesOf, WITH_STORIES } from "../released/recordings.ts";
+import { LAST_RELEASE, readRecording, storiesOf, WITH_STORIES } from "../released/recordings.ts";
 import { STORIES } from "../released/stories.ts";
 
 const TIMEOUT_MS = 600_000;
@@ -23,11 +23,23 @@ function playOnce(name: string): Promise<Notes> {
   return notes;
 }
 
-describe.each(WITH_STORIES)("compared with %s", (commit) => {
-  const stories = storiesOf(commit);
-  const recorded = stories.map((name) => readRecording(commit, name));
+type Check = (recorded: readonly Notes[], present: readonly Notes[]) => void;
 
-  test.each(stories)(
+/** Compares all stories together, so that it does not matter in which of them a finding or a tag appears. */
+function overall(commit: string, title: string, check: Check): void {
+  const compare = async () => {
+    const present: Notes[] = [];
+    for (const name of storiesOf(commit)) present.push(await playOnce(name));
+    check(
+      storiesOf(commit).map((name) => readRecording(commit, name)),
+      present,
+    );
+  };
+  test(title, compare, TIMEOUT_MS);
+}
+
+describe.each([LAST_RELEASE])("compared with the output of %s", (commit) => {
+  test.each(storiesOf(commit))(
     "each command of the story %s has the same exit status, outcome and fields",
     async (name) => {
       const { answers } = await playOnce(name);
@@ -44,29 +56,19 @@ describe.each(WITH_STORIES)("compared with %s", (commit) => {
     TIMEOUT_MS,
   );
 
-  /** These compare all stories together, so that it does not matter in which of them a finding or a tag appears. */
-  const overall = (title: string, check: (present: readonly Notes[]) => void) =>
-    test(
-      title,
-      async () => {
-        const present: Notes[] = [];
-        for (const name of stories) present.push(await playOnce(name));
-        check(present);
-      },
-      TIMEOUT_MS,
-    );
-
-  overall("the entries of lists keep their fields", (present) => {
+  overall(commit, "the entries of lists keep their fields", (recorded, present) => {
     expect(brokenFields(shapeByCommand(recorded), shapeByCommand(present))).toEqual([]);
   });
 
-  overall("the metrics keep their names, types and labels", (present) => {
+  overall(commit, "the metrics keep their names, types and labels", (recorded, present) => {
     const series = (all: readonly Notes[]) =>
       seriesIn(all.flatMap(({ metrics }) => Object.values(metrics)).join(""));
     expect(missing(series(recorded), series(present))).toEqual([]);
   });
+});
 
-  overall("volumes get the same names, tags, snapshots and holds", (present) => {
+describe.each(WITH_STORIES)("compared with the data of %s", (commit) => {
+  overall(commit, "volumes get the same names, tags, snapshots and holds", (recorded, present) => {
     const forms = (all: readonly Notes[]) =>
       all
         .flatMap(({ names }) => Object.entries(names))
@@ -74,7 +76,7 @@ describe.each(WITH_STORIES)("compared with %s", (commit) => {
     expect(missing(forms(recorded), forms(present))).toEqual([]);
   });
 
-  overall("the jobs on LVM-thin and their state are written as before", (present) => {
+  overall(commit, "the jobs on LVM-thin and their state are written as before", (recorded, present) => {
     expect(missing(jobLines(recorded), jobLines(present))).toEqual([]);
     expect(brokenFields(shapeOf(jobStates(recorded)), shapeOf(jobStates(present)))).toEqual([]);
   });

@@ -1,4 +1,4 @@
-/** How the records of failovers.ts are stored. Other releases and `failover --json` depend on every name and sentence here. */
+/** How the records of failovers.ts are stored. Other releases depend on every name and sentence here. */
 
 import { z } from "zod";
 import { line } from "../../host/json.ts";

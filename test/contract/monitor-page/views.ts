@@ -83,14 +83,6 @@ export function healthy(count: number): ClusterView {
     firstCopies: [
       { guest: "102", node: "home", target: "parents", words: "41 % of 32 GB, needs about 5 h", ok: true },
     ],
-    rehearsals: [
-      {
-        node: "home",
-        time: NOW - 3 * DAY,
-        words: "2 of 2 guests started, each within 41 s, with data up to 14 min old",
-        ok: true,
-      },
-    ],
     protection: {
       asOf: NOW - 7 * 60,
       guests: [

@@ -229,7 +229,7 @@ describe("the commands for the tailnet, as they are typed", () => {
     });
     const pruned = await tailmox("tailnet", "devices", "prune", "nOld", "--yes", ...login(), ...log());
     // With nothing stale there is nothing to review, so a script that runs this regularly succeeds.
-    const again = await tailmox("devices", "prune", "--yes", "--json", ...login(), ...log());
+    const again = await tailmox("tailnet", "devices", "prune", "--yes", "--json", ...login(), ...log());
     expect([again.exitCode, JSON.parse(again.stdout).result]).toEqual([0, { deleted: [], chosen: [] }]);
     expect(pruned).toMatchObject({ exitCode: 0, stdout: expect.stringContaining("Deleted 1 device.") });
     expect(tailnet.state.devices.map(({ nodeId }) => nodeId)).toEqual([

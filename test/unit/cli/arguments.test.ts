@@ -1,5 +1,4 @@
 import { describe, expect, spyOn, test } from "bun:test";
-import { OLD_COMMANDS } from "../../../src/cli/aliases.ts";
 import { flagName, isList, isListValue } from "../../../src/cli/command.ts";
 import { tuneCommand } from "../../../src/commands/tune.ts";
 import { destinationOf, parseTargets } from "../../../src/membership/remote/ssh.ts";
@@ -25,7 +24,7 @@ describe("a list never takes an argument", () => {
   });
 
   test.each(lists)("tailmox %s %s", async (name, typed, flag) => {
-    const value = flag[3]?.accepted[0] ?? SAMPLES.find((sample) => isListValue(flag, sample));
+    const value = flag[3]?.[0]?.name ?? SAMPLES.find((sample) => isListValue(flag, sample));
     expect(value).toBeDefined();
     for (const arg of ["pve1", "home.lan", "100", "root@home", "vm:100", "policy.hujson"]) {
       // A user's name is a valid value in a policy.
@@ -52,7 +51,7 @@ describe("a list never takes an argument", () => {
     ["--accept-risk cgnat lose-ssh", "--accept-risk", ["lose-ssh", "cgnat"], ""],
     ["forecast --without a b", "--without", ["a", "b"], ""],
     [
-      "takeover --accept-risk alone alive,memory pve1 100",
+      "failover --accept-risk node-is-off alive,memory pve1 100",
       "--accept-risk",
       ["alone", "alive", "memory"],
       "pve1 100",
@@ -67,12 +66,12 @@ describe("a list never takes an argument", () => {
       "100 pve1",
     ],
     [
-      "policy check --admins group:ops anna@example.com acl",
+      "tailnet policy check --admins group:ops anna@example.com acl",
       "--admins",
       ["group:ops", "anna@example.com"],
       "acl",
     ],
-    ["policy check --member 192.0.2.1 -", "--member", ["192.0.2.1"], "-"],
+    ["tailnet policy check --member 192.0.2.1 -", "--member", ["192.0.2.1"], "-"],
     ["testbed run --on a b -- ls -l --on x", "--on", ["a", "b"], "ls -l --on x"],
     ["testbed run --on a uptime", "--on", ["a"], "uptime"],
   ])("tailmox %s", async (line, flag, values, args) => {
@@ -131,20 +130,16 @@ describe("commands", () => {
     ["--auth-key-file key home barn", "up --auth-key-file key home barn"],
     ["--service svc:web", "up --service svc:web"],
     ["", "up"],
-    ["spare --undo pve5", "back pve5"],
-    ["--yes spare pve5", "away --yes pve5"],
-    ["--json ring", "forecast --ring --json"],
-    ["--json policy print", "tailnet policy print --json"],
-    ["--yes vote add root@witness", "qdevice add --yes root@witness"],
-    ["--rehearse takeover pve1", "failover --test pve1"],
-    ["--kept 104 takeover --delete", "failover --unreplicated 104 --delete"],
-    ["takeover --kept=104", "failover --unreplicated=104"],
+    ["--yes away pve5", "away --yes pve5"],
+    ["--json tailnet policy print", "tailnet policy print --json"],
+    ["--yes qdevice add root@witness", "qdevice add --yes root@witness"],
+    ["--test failover pve1", "failover --test pve1"],
+    ["--unreplicated 104 failover --delete", "failover --unreplicated 104 --delete"],
     ["--keep home recover", "recover --keep home"],
-    ["--keep copy --stop 100 pve2", "replicate --remove --keep 100 pve2"],
-    ["--forget monitor off", "monitor off --purge"],
+    ["--keep replicate --remove 100 pve2", "replicate --remove --keep 100 pve2"],
+    ["--purge monitor off", "monitor off --purge"],
     ["network --json", "network list --json"],
-    ["devices --credentials token", "tailnet devices list --credentials token"],
-    ["latency --for 10m", "latency --duration 10m"],
+    ["tailnet devices --credentials token", "tailnet devices list --credentials token"],
   ])("tailmox %s is tailmox %s", async (typed, meant) => {
     expect(await parse(typed)).toEqual(await parse(meant));
   });
@@ -156,21 +151,17 @@ describe("commands", () => {
     ...(word.length > 4 ? [word.slice(1)] : []),
   ];
 
-  test.each([...TREE.map(([name]) => name), ...OLD_COMMANDS.keys()])(
-    "a mistyped %s gets a suggestion after any flag",
-    async (name) => {
-      const words = name.split(" ");
-      const last = words.pop() ?? "";
-      const meant = words.length > 0 ? last : (OLD_COMMANDS.get(last)?.replace(" --ring", "") ?? last);
-      for (const slip of slips(last).filter((one) => one !== last)) {
-        for (const flags of ["", "--json", "--yes --log-file log", "--create", "--accept-risk alone"]) {
-          const { message, likely } = await refusalOf(`${flags} ${words.join(" ")} ${slip}`);
-          expect(message).toEndWith(`${slip}'`);
-          expect(likely).toContain(meant);
-        }
+  test.each(TREE.map(([name]) => name))("a mistyped %s gets a suggestion after any flag", async (name) => {
+    const words = name.split(" ");
+    const last = words.pop() ?? "";
+    for (const slip of slips(last).filter((one) => one !== last)) {
+      for (const flags of ["", "--json", "--yes --log-file log", "--create", "--accept-risk node-is-off"]) {
+        const { message, likely } = await refusalOf(`${flags} ${words.join(" ")} ${slip}`);
+        expect(message).toEndWith(`${slip}'`);
+        expect(likely).toContain(last);
       }
-    },
-  );
+    }
+  });
 
   test.each([
     ["--json health", "health"],
@@ -181,16 +172,17 @@ describe("commands", () => {
     ["--without a b forcast", "forcast"],
     ["pve1", "pve1"],
     ["--yes qdev add root@witness", "qdev"],
-    ["--yes pve1 spare", "pve1"],
+    ["--yes pve1 away", "pve1"],
+    ["--yes takeover pve1", "takeover"],
     ["--yes pve1 remove", "pve1"],
     ["network on", "network on"],
-    ["devices pve3", "tailnet devices pve3"],
+    ["tailnet devices pve3", "tailnet devices pve3"],
   ])("tailmox %s runs nothing", async (line, word) => {
     expect((await refusalOf(line)).message).toBe(`unknown command '${word}'`);
   });
 
   test.each([
-    ["help copy", "tailmox replicate"],
+    ["help replicate", "tailmox replicate"],
     ["--json help tailnet policy", "tailmox tailnet policy"],
     ["help network list", "tailmox network list"],
     ["network --help", "tailmox network [options] [command]"],
@@ -261,7 +253,7 @@ test.each([
 
 test.each([
   ["up --wait 1h 30m", "--wait 1h30m"],
-  ["failover pve1 --test --wait 5 min", "--wait 5min"],
+  ["failover pve1 --test --boot-timeout 5 min", "--boot-timeout 5min"],
 ])("the rest of the duration in tailmox %s is not an argument", async (line, advice) => {
   expect((await refusalOf(line)).fix).toContain(advice);
 });

@@ -41,9 +41,8 @@ const durations = LEAVES.flatMap(([name, { flags }]) =>
     .map((flag) => [`${name} ${flagName(flag)}`, flag] as const),
 );
 
-test.each(durations)("tailmox %s takes units", (name, [syntax, , takes]) => {
+test.each(durations)("tailmox %s takes units", (_name, [syntax, , takes]) => {
   expect(syntax).toEndWith("<TIME>");
   expect(["120s", "2m", "2 min", "1m60s"].map((text) => takes?.parse(text))).toEqual(Array(4).fill(120_000));
-  // This flag was released with seconds.
-  expect(takes?.safeParse("120").data).toBe(name === "failover --wait" ? 120_000 : undefined);
+  expect(takes?.safeParse("120").success).toBe(false);
 });

@@ -28,7 +28,7 @@ describe("several problems in one report", () => {
     const { error } = JSON.parse(
       errorEnvelope(combined(combined(ceph, risk), undefined, combined(name, risk))),
     );
-    expect(error).toMatchObject({ code: "E_CEPH", what: "a is wrong", mend: "fix a", exitCode: 4 });
+    expect(error).toMatchObject({ code: "E_CEPH", what: "a is wrong", fix: "fix a", exitCode: 4 });
     expect(error.problems).toMatchObject([
       { code: "E_CEPH" },
       { code: "E_RISK", what: "b is wrong", likely: "cause of b", fix: "fix b", exitCode: 3 },

@@ -99,7 +99,7 @@ describe("the status", () => {
       mayFail: 0,
       mayNotFail: [],
       late: [],
-      thirdVote: null,
+      qdevice: null,
       findings: [
         {
           id: "member-away",
@@ -158,7 +158,7 @@ describe("the status", () => {
       ...report.cluster,
       ...votes,
       members,
-      thirdVote: "100.64.0.9",
+      qdevice: "100.64.0.9",
       findings: [],
     };
     const away = { phase: "away" as const, headline: "pve2 is offline on purpose.", nodes: ["pve2"] };

@@ -3,7 +3,7 @@ import { lookUp, matchesFor } from "../../../src/commands/help.ts";
 import { TOPICS } from "../../../src/commands/help-pages.ts";
 import { pageOf, placeOf, sectionAt, sectionNamed } from "../../../src/commands/help-places.ts";
 import { allSections } from "../../../src/commands/help-sections.ts";
-import { MOVED, SECTION_TOPICS, SYNONYMS } from "../../../src/commands/help-synonyms.ts";
+import { COMMAND_TOPICS, SECTION_TOPICS, SYNONYMS } from "../../../src/commands/help-synonyms.ts";
 import { readable } from "../../../src/commands/help-text.ts";
 import { EXPLAINED_ERRORS } from "../../../src/error-codes.ts";
 import { COMMANDS, whatIsMeant } from "../../../src/program.ts";
@@ -182,11 +182,11 @@ describe("tailmox help WORD", () => {
   });
 });
 
-test.each(Object.entries({ ...MOVED, ...SECTION_TOPICS }))(
-  "%s, the name of an earlier page, opens at %s",
-  (old, place) => {
-    expect(pageOf(old)).toStartWith("# ");
-    expect(lookUp(old).split("\n")).toContain(sectionAt(place)?.heading ?? "no such section");
+test.each(Object.entries({ ...COMMAND_TOPICS, ...SECTION_TOPICS }))(
+  "%s, a command or a part of a page, opens at %s",
+  (name, place) => {
+    expect(pageOf(name)).toStartWith("# ");
+    expect(lookUp(name).split("\n")).toContain(sectionAt(place)?.heading ?? "no such section");
   },
 );
 

@@ -106,7 +106,7 @@ scenario("a service that is only slow is not reported as stopped", {}, async (si
 scenario("an unapproved route is a warning", {}, async (sim) => {
   routesOf(sim).isApproved = () => false;
   const { outcome, unrouted } = await failOverFrom(sim);
-  expect([outcome, unrouted, plugsOf(sim, "100")]).toEqual(["taken over", [ADDRESS], ["pve2:tmx1"]]);
+  expect([outcome, unrouted, plugsOf(sim, "100")]).toEqual(["failed over", [ADDRESS], ["pve2:tmx1"]]);
   expect(said(sim)).toContain(`the route to ${ADDRESS} is not confirmed`);
 });
 

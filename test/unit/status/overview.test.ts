@@ -64,7 +64,7 @@ test("versions that did not come in time are those that the monitor has read", (
   });
   const cluster = {
     ...{ name: "home", quorate: true, presentVotes: 3, expectedVotes: 3, mayLose: 1, mayFail: 1 },
-    ...{ mayNotFail: [], thirdVote: null, late: [] },
+    ...{ mayNotFail: [], qdevice: null, late: [] },
     ...{ members: [member(1, "9.2.11"), member(2, null), member(3, null)], findings: [] },
   };
   const tailnet = { state: "Running", address: "100.64.0.1", version: "1.90.1" };

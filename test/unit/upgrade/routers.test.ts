@@ -89,6 +89,7 @@ scenario(
   "a neighbour behind the router counts as offline, and can run the upgrade",
   async (sim) => {
     expect((await failure(sim)).message).toStartWith("quorum is lost on pve1, pve3 while pve2 restarts");
+    expect((await failure(sim, { acceptRisks: ["router-guest"] })).fix).toContain("--accept-risk no-quorum");
     await upgrade(sim, { acceptRisks: ["no-quorum"] }, "pve3");
     expectUpgraded(sim);
   },

@@ -122,16 +122,13 @@ test.each([
   }),
 );
 
-test("neither the metrics nor the dashboard count a skipped guest as passed", () =>
+test("the metrics do not count a skipped guest as passed", () =>
   whenDue(async (sim) => {
     await sim.addGuest("101");
     await timer(sim);
     const facts = (await sim.run("pve3", (cluster) => cluster.inspect({ withinMs: 8_000 })))?.facts;
     if (!facts) throw new Error("there is no cluster");
     const view = { ...viewOf(facts, [], new Map()), time: 0, heartbeat: null, events: [], protection: null };
-    expect(view.rehearsals).toMatchObject([
-      { node: "pve1", words: "1 of 2 guests started, 1 skipped", ok: false },
-    ]);
     expect(
       metricsOf(facts, { ...view, verdict: { ...view.verdict, since: 0 } }).match(
         /(?<=^tailmox_test_failover_).*/gm,
