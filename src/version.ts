@@ -6,8 +6,5 @@ declare const BUILT_VERSION: string | undefined;
 /** From source, the version is that of package.json, such as 0.2.0-dev, because asking git would slow down each start. */
 export const VERSION: string = typeof BUILT_VERSION === "string" ? BUILT_VERSION : manifest.version;
 
-/** The oldest version that may run on another node of the same cluster. It is that of the commit 4a6c74f8. */
-export const OLDEST_PEER = "0.2.0-dev.20261231220700";
-
-/** The first version that knows the jobs and replicas of LVM-thin. */
-export const FIRST_WITH_THIN = "0.2.0-dev.20270101235500";
+/** The oldest version that may run on another node of the same cluster. It is that of the commit 8f9cf9ed. */
+export const OLDEST_PEER = "0.2.0-dev.20270105061558";

@@ -224,7 +224,7 @@ export async function beginSwitch(cluster: Cluster, change: DataSwitch): Promise
 
 /**
  * Takes a switch to the stage "switching", and pauses its guest's jobs and HA. It reads both anew, because the plan may be
- * hours old. It inherits nothing from a failover, whose jobs an earlier release would enable at the end of the switch.
+ * hours old. It inherits nothing from a failover, whose record keeps its own jobs paused.
  */
 export async function beginExchange(cluster: Cluster, change: DataSwitch): Promise<void> {
   const { guest: id, kind } = change;
@@ -345,7 +345,7 @@ async function abandonedUndoSteps(cluster: Cluster, node: string): Promise<Step[
   return steps;
 }
 
-/** No command can finish a restore whose guest has been moved by hand, or failed over by an earlier release. */
+/** No command can finish a restore whose guest has been moved by hand. */
 async function overtakenSteps(cluster: Cluster, node: string): Promise<Step[]> {
   // `doctor` reports a damaged file.
   if ((await readSwitches(cluster.here).catch(() => [])).length === 0) return [];

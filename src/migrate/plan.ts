@@ -27,7 +27,6 @@ import { readMachine, whyNotLive } from "./live.ts";
 import { findWiring, hasPendingLan, needsRepair, type Wiring } from "./plan-cards.ts";
 import {
   assertHasOrigins,
-  assertMayLeaveHa,
   assertMayMigrate,
   assertNotAwaitingStart,
   disabledJob,
@@ -300,7 +299,6 @@ async function findMigration(
   );
   const disabled = initialSyncs?.length === 0 ? disabledJob(guest, facts?.job) : undefined;
   refuseAll(guest, [disabled, await obstacleOf(() => assertHasOrigins(cluster, guest, target))]);
-  if (staysOff && fullCopy) await assertMayLeaveHa(cluster, guest);
   const space = await destination.claimSpace(guest, facts, fullCopy);
 
   const rates = [limitMbit ?? [], expectedRate(source.name, target.name, uplinks) ?? []].flat();

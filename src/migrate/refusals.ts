@@ -1,6 +1,6 @@
 import { dirname } from "node:path/posix";
 import type { Cluster } from "../cluster/cluster.ts";
-import { obstacleOf, summaryOf, UserError } from "../errors.ts";
+import { UserError } from "../errors.ts";
 import { disksOf, isSet, snapshotNames, volumesOf } from "../pve/guests/config.ts";
 import type { GuestSetup } from "../pve/guests/guest.ts";
 import { datasetIn, otherPoolsOf } from "../pve/guests/storage.ts";
@@ -11,7 +11,6 @@ import { readFailovers } from "../state/records/failover-file.ts";
 import { isRestorePoint, nameOf, type SavedDisk } from "../state/records/failovers.ts";
 import { driver } from "../storage/disks.ts";
 import { hasIndependentSnapshots } from "../storage/names.ts";
-import { assertNoOlderNodes } from "../storage/thin/refusals.ts";
 import { isThin } from "../storage-tools/volume-names.ts";
 import { isLinkedClone } from "./live.ts";
 
@@ -69,17 +68,6 @@ export async function assertNotAwaitingStart(guest: GuestSetup, source: PveNode)
     guest,
     `${source.name} has booted, and has yet to start it`,
     `wait until it runs, and try again. To see what it waits for, on ${source.name}: systemctl list-jobs`,
-  );
-}
-
-/** An older tailmox cannot read the record in which a stopped guest's state in HA is kept. Throws E_MOVE. */
-export async function assertMayLeaveHa(cluster: Cluster, guest: GuestSetup): Promise<void> {
-  const obstacle = guest.ha !== undefined && (await obstacleOf(() => assertNoOlderNodes(cluster)));
-  if (!obstacle) return;
-  throw refusal(
-    guest,
-    "to copy a stopped guest that HA manages, every node must be known to have a current tailmox",
-    `${summaryOf(obstacle).fix}. Or take the guest out of HA during the migration: ha-manager set ${guest.id} --state ignored`,
   );
 }
 

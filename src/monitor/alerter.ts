@@ -69,7 +69,7 @@ interface Outcome {
   /** What to send to all channels, and what to send only by mail. */
   readonly send: Required<Changes>;
   readonly mail: readonly Alert[];
-  /** Whether this node sends what the monitors of earlier releases do not. */
+  /** Whether this node sends the reminders and the reports. */
   readonly sendsFollowUps: boolean;
 }
 
@@ -175,9 +175,7 @@ export function openAlerter(afterS: number, notes: Pick<History, "note" | "noted
     // If nobody could report an outage while it lasted, the owner at least learns of its end.
     const went = [...sent.went, ...watch.went.filter(({ toldBy, delayed }) => toldBy === null && delayed)];
 
-    const able = notifiers.heard.filter((name) => name === notifiers.here || peers.get(name)?.followUps);
-    const sendsFollowUps =
-      isReady && able[0] === notifiers.here && isNotifier({ ...notifiers, here: notifiers.heard[0] ?? "" });
+    const sendsFollowUps = isReady && isNotifier(notifiers);
     const followed = followUp({
       ...{ watched: sent.watched, came: sent.came, findings: all.filter(isOwnProblem), dismissals, passedS },
       shared: [...peers.values()].map((peer) => peer.followUps ?? {}),

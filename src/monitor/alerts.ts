@@ -115,7 +115,7 @@ export function summaryOf(findings: readonly Finding[]): Summary | undefined {
 /** A finding may return soon, so it must stay away for longer than it had to last. */
 export const GONE_TIMES = 2;
 
-/** The monitors of earlier releases use the same keys, so this must not change. */
+/** The keys are stored, and shared with the monitors of other nodes, so their form must not change. */
 export function keyOf({ id, members, guest }: Finding): string {
   return [id, ...[...members].sort(), ...(guest ? [`guest:${guest}`] : [])].join(" ");
 }

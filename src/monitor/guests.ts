@@ -117,7 +117,7 @@ export function replicasOf(
   return { copies: [...replicas, ...saved], notSaved: guests.filter(({ guest }) => !savedIds.has(guest)) };
 }
 
-/** A job may write into a directory that is no storage, and a node with an earlier release records no backups. */
+/** A job may write into a directory that is no storage, and a node may not have recorded its backups yet. */
 function wouldBeListed({ listings, storages }: ClusterFacts, node: string, { place }: Backup): boolean {
   const isPlace = (one: Section) =>
     [one.id, setting(one, "path")].includes(place) || (one.type === "pbs" && place === PBS);

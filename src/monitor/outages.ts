@@ -11,7 +11,7 @@ import { isIndependentOfOutages } from "../health/kinds.ts";
 import { involves } from "../state/problem.ts";
 import { findingOf, type Watched } from "./alerts.ts";
 
-/** An outage is watched under the ID of this finding, which the monitors of earlier releases know too. */
+/** An outage is watched under the ID of this finding. */
 export const OUTAGE = "member-away";
 
 export function isOutage({ key }: Pick<Watched, "key">): boolean {

@@ -36,7 +36,7 @@ const report = z.object({
   resolved: z.array(z.string().max(400)),
   /** For each node that an outage has affected, the seconds since that ended. */
   affected: z.record(line, z.number()),
-  /** Earlier releases send neither of these, and leave reminders and the weekly report to the other monitors. */
+  /** What has been sent after each alert, and the state of the weekly report. */
   followUps: z.record(z.string().max(400), followUpJson).optional().catch(undefined),
   weekly: weeklyJson.optional().catch(undefined),
   /** The end of the first test failover, once its result has been sent. */
@@ -186,9 +186,9 @@ export function readReport(text: string, nowMs: number, clock: Gathered["clock"]
   const parsed = report.safeParse(parseJson(text));
   if (!parsed.success) return undefined;
   const { answers, late, ...rest } = parsed.data;
-  // A report without the time is from another version, and is rejected here too.
+  // A response without the time is rejected here too.
   if (!(Math.abs(nowMs - rest.clockMs) <= STALE_MS)) return undefined;
-  // An earlier release filters the restore points out, so they are unknown.
+  // A list of restore points that was too long to send leaves them unknown.
   const all = { [POINTS_ANSWER]: pointsAnswer(new Map()), ...answers };
   return { ...rest, answers: new Map(Object.entries(all)), late: new Set(late), nowMs, clock };
 }

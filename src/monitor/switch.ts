@@ -144,7 +144,7 @@ const ONLY_HERE =
   "Without quorum, this changes only this node, and only until the cluster's settings apply again. " +
   "Run the same command when tailmox status shows quorum.";
 
-/** The package's scripts, also those of earlier releases, mean only their own node. dpkg(1) sets the variable. */
+/** The package's scripts mean only their own node. dpkg(1) sets the variable. */
 async function scopeOf(here: Host): Promise<"cluster" | "node" | "no quorum"> {
   if (process.env.DPKG_MAINTSCRIPT_PACKAGE === "tailmox") return "node";
   const members = await readMembers(here).catch((error: unknown) => {

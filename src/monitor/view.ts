@@ -49,12 +49,12 @@ export const clusterView = z.object({
     spare: line.optional(),
     /** When the level last changed. */
     since: time,
-    /** When the oldest fact behind the verdict was read. Older monitors do not send it. */
+    /** When the oldest fact behind the verdict was read. */
     asOf: time.optional(),
   }),
-  /** The same answer as that of `tailmox status`. Older monitors send neither this nor the next two fields. */
+  /** The same answer as that of `tailmox status`. */
   situation: situationSchema.optional(),
-  /** The answers to the owner's questions, as `tailmox status` gives them. Older monitors do not send them. */
+  /** The answers to the owner's questions, as `tailmox status` gives them. */
   figures: figuresSchema.optional().catch(undefined),
   /** A node whose site is not known is in none of them. */
   sites: z.array(z.object({ name: line, nodes: z.array(member), hasQdevice: z.boolean() })).optional(),
@@ -77,7 +77,7 @@ export const clusterView = z.object({
       here: z.boolean(),
       /** Whether it is in the corosync membership. */
       online: z.boolean().nullable(),
-      /** Whether it is offline as planned. Older monitors do not send it. */
+      /** Whether it is offline as planned. */
       offOnPurpose: z.boolean().optional(),
       /** Whether its monitor responded. Without it, the facts that only that node can see are unknown. */
       monitor: z.boolean(),
@@ -85,7 +85,7 @@ export const clusterView = z.object({
       address: line,
       /** The version of Proxmox VE. */
       pve: line.nullable(),
-      /** The version of Tailscale. Older monitors do not send it. */
+      /** The version of Tailscale. */
       tailscale: line.nullable().optional(),
       /** The expected duration of a small write to /etc/pve on that node. */
       writeSeconds: seconds.nullable(),
@@ -120,11 +120,9 @@ export const clusterView = z.object({
       ok: z.boolean(),
     }),
   ),
-  /** The unfinished initial syncs; `words` is the status. Older monitors do not send them. */
-  firstCopies: z
-    .array(z.object({ guest: line, node: member, target: member, words: line, ok: z.boolean() }))
-    .default([]),
-  /** What becomes of each guest if its node fails. It is null if that could not be read, and from older monitors. */
+  /** The unfinished initial syncs; `words` is the status. */
+  firstCopies: z.array(z.object({ guest: line, node: member, target: member, words: line, ok: z.boolean() })),
+  /** What becomes of each guest if its node fails. It is null if that could not be read. */
   protection: z
     .object({
       /** When the oldest fact behind it was read. */
@@ -140,13 +138,12 @@ export const clusterView = z.object({
         }),
       ),
     })
-    .nullable()
-    .default(null),
+    .nullable(),
   /** The guests for which no node knows of a backup. */
   notSaved: z.array(guest),
   /** The node that sends the heartbeat, or null if none does. */
-  heartbeat: member.nullable().default(null),
-  /** The alerts that have been sent, and whose problem is still there. Older monitors do not send them. */
+  heartbeat: member.nullable(),
+  /** The alerts that have been sent, and whose problem is still there. */
   alerts: z
     .array(
       z.object({

@@ -110,8 +110,5 @@ function lossOf(unit: string): Loss {
 /** Whether a node's last run of the settings step has found this mask. */
 export function reportsMask(node: string, parts: readonly PartReport[], unit: string): boolean {
   const mask = maskProblem(node, unit);
-  // An earlier release records only the sentence.
-  const isSame = (one: Problem) =>
-    one.subjects ? identityOf(one) === identityOf(mask) : one.what === mask.what;
-  return parts.some(({ problems }) => problems.some(isSame));
+  return parts.some(({ problems }) => problems.some((one) => identityOf(one) === identityOf(mask)));
 }

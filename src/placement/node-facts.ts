@@ -40,7 +40,7 @@ export interface Hardware {
   readonly onlineCpus: string;
   readonly numaNodes: string;
   readonly freeBytes: number;
-  /** A node with an earlier release does not report it. */
+  /** It is undefined if it could not be read. */
   readonly totalBytes?: number | undefined;
   /** The bytes in free huge pages, by each supported page size in MiB. */
   readonly hugepages: ReadonlyMap<number, number>;

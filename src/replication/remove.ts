@@ -195,8 +195,8 @@ function stopStep(
 }
 
 /**
- * If the removal is interrupted, the service must not create the job again, and has to delete one that it has paused. An
- * earlier release deletes what any cancelled sync has sent, so with --keep the entry forgets that.
+ * If the removal is interrupted, the service must not create the job again, and has to delete one that it has paused. With
+ * --keep, the entry forgets what the sync has sent, so that no clean-up deletes it.
  */
 async function cancelSync(removal: Removal, hasJob: boolean, hasReversedJob: boolean): Promise<void> {
   const cancelled = "its replication was removed";

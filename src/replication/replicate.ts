@@ -142,8 +142,7 @@ export async function replicateAutomatically(
   );
   const phase = ui.progress.phase("Guests", "choosing a node at another site for each");
   const before = await readSettings(cluster.here);
-  const thin = await planOptIn(cluster, before);
-  const changes = [...given, ...thin.changes];
+  const changes = [...given, ...(await planOptIn(cluster, before))];
   const { lines, planned, skipped, pools } = await previewAuto(cluster, before.with(changes), before);
   phase[skipped.some(({ fix }) => fix) ? "warn" : "ok"](`${planned.length} to replicate`);
   const plan = {
@@ -155,7 +154,7 @@ export async function replicateAutomatically(
       )),
       ...(await settingSteps(cluster, changes, [REPLICATION_PART])),
     ],
-    losses: [...describeRuns(schedule ?? ""), ...lines, ...thin.notes],
+    losses: [...describeRuns(schedule ?? ""), ...lines],
   };
   const details = {
     guests: planned.map(({ sync: { guest, target, leftBytes, mbit } }) => ({

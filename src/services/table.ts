@@ -52,7 +52,7 @@ export const SERVICES: Readonly<Record<string, Entry>> = {
   "copy --backups --uninstall": {
     load: async () => (await import("../backups/part.ts")).withdrawHere,
   },
-  // postrm asks with this whether the installed release knows the timer.
+  // During an update, the postrm of 8f9cf9ed removes the timer unless the new program accepts this line.
   "config apply --updated --dry-run": { load: async () => async () => undefined },
 };
 

@@ -1,5 +1,5 @@
 /**
- * The features that `tailmox config` changes, but whose state is in a file of their own. Older releases read and
+ * The features that `tailmox config` changes, but whose state is in a file of their own. Their own commands
  * rewrite those files, so a copy among the settings would soon disagree with them.
  */
 

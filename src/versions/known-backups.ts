@@ -97,7 +97,7 @@ export function knownBackups(
   return new Map(nodes.map(({ name }) => [name, backupsOn(name)]));
 }
 
-/** A node with an earlier release records nothing, so its shared storages may hold any backup. */
+/** Until a node has recorded its backups, its shared storages may hold any. */
 function notListed(offered: readonly Section[]): Omit<BackupListing, "id" | "occasion"> {
   const why = "it has not recorded them yet, but tailmox replicate looks for them";
   return { archives: [], skipped: [], unreadable: offered.filter(isShared).map(({ id }) => ({ id, why })) };

@@ -39,7 +39,7 @@ const OPENINGS: readonly Opening[] = [
     usual: [8016, 60_050],
   },
   { what: "corosync", protocol: "udp", ports: "5405:5412" },
-  // The guest network recognizes only a rule with this single port, also in earlier releases.
+  // The guest network recognizes only a rule with this single port.
   { what: "guest network", protocol: "udp", ports: `${TUNNEL_PORT}`, usual: [] },
 ];
 

@@ -17,7 +17,7 @@ import {
 } from "../../pve/web-certificate.ts";
 import { PERMANENT_UNITS } from "../../state/registry/units.ts";
 
-/** A field that is undefined is unknown, as all are on a node with an earlier release. */
+/** A field that is undefined is unknown. */
 export interface HostCondition {
   readonly isClockSynchronized?: boolean | undefined;
   /** The certificate in pveproxy-ssl.pem, and who renews it. */

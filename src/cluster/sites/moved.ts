@@ -42,7 +42,7 @@ export async function findMove(sender: Reader, node: Reader): Promise<UserError 
   return entry?.seen && movedError(entry.node, entry.accepted, entry.seen);
 }
 
-/** Returns the node's entry as it should be now. A node without one, as that of an earlier release, is not held. */
+/** Returns the node's entry as it should be now. A node that has not yet recorded one is not held. */
 async function look(sender: Reader, node: Reader): Promise<NodeLocation | undefined> {
   const entry = await readEntry(sender, node.name);
   if (!entry) return undefined;

@@ -81,8 +81,7 @@ async function readBegun(cluster: Cluster, guest: string, name: string) {
 
 /**
  * Makes the replica live if a later sync has reached only some disks. Disks from two times are better than a guest that
- * stays off, so this returns why it cannot, and throws only once the exchange has begun. No record asks for it, because
- * the previous release could not finish such a failover.
+ * stays off, so this returns why it cannot, and throws only once the exchange has begun.
  */
 export async function dropPartialSync(
   cluster: Cluster,

@@ -45,7 +45,7 @@ export const testFailoverPart: Part = {
       : [];
     if (unwanted.length > 0)
       return { steps: unwanted.map(({ id }) => forgetFailure(cluster, id)), isBookkeeping: true };
-    // A node with an earlier release takes guests off the queue, but knows nothing of a first test.
+    // A guest can leave the queue without a result, as when it is deleted.
     if (tests && withFirstTestEnded(tests) !== tests)
       return { steps: [endFirstTest(cluster)], isBookkeeping: true };
     const arrived = await findArrived(cluster, tests);

@@ -213,16 +213,7 @@ async function adoptSaved(
     const { guest, savedMs: takenMs } = parseVolume(dataset) ?? {};
     if (guest === undefined || takenMs === undefined || unfinished.has(guest)) continue;
     const name = nameOf({ guest, takenMs });
-    if (switches.some((one) => one.stage === "switching" && nameOf(one) === name)) {
-      // The previous release takes such a disk for unreplicated data.
-      const isMistaken = (one: FailoverRecord) =>
-        nameOf(one) === name && one.cause === "detected" && !isOpen(one);
-      if (before.some(isMistaken))
-        await editFailovers(here, `leave ${shownName(dataset)} to its restore`, (records) =>
-          records.filter((one) => !isMistaken(one)),
-        );
-      continue;
-    }
+    if (switches.some((one) => one.stage === "switching" && nameOf(one) === name)) continue;
     if (isListed(before, name, dataset)) continue;
     const scope = { guest, takenMs, pools: [], otherPools: [...pools] };
     const found = (await driver.listSaved([here], scope)).filter((one) => one.dataset === dataset);

@@ -51,7 +51,7 @@ export function backupFindings(
   const all = assessed ?? ifSitesAreLost(inspectedSites(facts), known);
   const promised = all.flatMap(({ guest, assessment }) => {
     const copy = backupCopies.find((one) => one.guest === guest.id && one.from === guest.home);
-    // A node with an earlier release does not say what it has.
+    // Nothing is known of a node that has not yet listed its backups.
     const isListed = listings.some(({ id }) => id === copy?.to);
     return copy && isListed && ["backup", "none"].includes(assessment.source.kind)
       ? { guest, assessment, copy }

@@ -48,7 +48,7 @@ export async function readAliases(reader: Reader, storages: readonly Section[]):
 /** The same for a text that was read already. */
 export function withAliases(storages: readonly Section[], text = ""): readonly Storage[] {
   const parsed = parseSections(text).map(parseAlias);
-  // An older release does not know twins, and may have given the ID of one to another disk. The two then stay apart.
+  // A build without twins may have given the ID of one to another disk. The two then stay apart.
   const isTaken = ({ storage, original }: Alias) =>
     parsed.some((one) => one.lv === original && one.storage !== storage && storagesOf(one).includes(storage));
   const all = parsed.map((one) => (one.original && isTaken(one) ? { ...one, original: undefined } : one));
@@ -169,7 +169,6 @@ function parseAlias(section: Section): Alias {
   return { lv: section.id, storage: setting(section, "storage") ?? "", nodes, ...(original && { original }) };
 }
 
-/** An older release ignores `original`, and so takes a twin's volume for a disk that the guest does not have. */
 export function formatAlias({ lv, storage, original, nodes }: Alias): Section {
   const listed = [...nodes].map((pair) => pair.join("=")).join();
   const settings = { storage, ...(original && { original }), nodes: listed };

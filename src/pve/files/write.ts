@@ -179,7 +179,7 @@ export async function changePve(
   return failures.length > 0 ? failures : [stderr.trim() || `${writer.name} did not respond`];
 }
 
-/** The name of a file's lock, as Proxmox's tools and earlier releases of tailmox take it, or "-" for none. */
+/** The name of a file's lock, as Proxmox's tools and the other nodes take it, or "-" for none. */
 function lockOf(path: string): string {
   if (path === "firewall/cluster.fw") return "firewall-cluster";
   if (/^nodes\/[^/]+\/host\.fw$/.test(path)) return `firewall-host-${path.split("/")[1]}`;

@@ -115,7 +115,7 @@ export async function runThinJob(
     if (await isSyncing(source, job.guest)) return false;
     const state = await read();
     before = state?.runs ?? 0;
-    // An older release ignores this field, whereas it would refuse an argument.
+    // The state carries this, because the unit's command line is the same in every release.
     if ((state?.isForMove ?? false) !== isForMove) await updateThinState(source, job, () => ({ isForMove }));
     return startRun(source, job.id, "now");
   });

@@ -11,7 +11,6 @@ import { AUTO_REPLICATE, REPLICATE_SCHEDULE, REPLICATE_THIN } from "../../state/
 import type { Settings } from "../../state/settings/settings.ts";
 import { needsRate } from "../../storage/admission/link.ts";
 import { GIVE_UP_NOTE } from "../../storage/thin/part.ts";
-import { assertNoOlderNodes } from "../../storage/thin/refusals.ts";
 import { offloadWarnings } from "../../tailnet/cli/offload.ts";
 import { leftOutLines } from "../left-out.ts";
 import { describeTransfer, type PlannedSync, syncNotes } from "../plan.ts";
@@ -38,7 +37,6 @@ interface Skipped {
 /** Throws E_BANDWIDTH_UNKNOWN if nothing would keep the syncs from saturating the uplink. */
 export async function previewAuto(cluster: Cluster, settings: Settings, before: Settings): Promise<Preview> {
   const optsIn = settings.get(REPLICATE_THIN) && !before.peek(REPLICATE_THIN);
-  if (optsIn) await assertNoOlderNodes(cluster);
   const ofThin = optsIn ? [WITH_THIN, GIVE_UP_NOTE] : [];
   if (!settings.get(AUTO_REPLICATE))
     return {

@@ -5,10 +5,9 @@
 
 import type { Cluster } from "../../cluster/cluster.ts";
 import { nodesWithThin } from "../../cluster/storages/kinds.ts";
-import { obstacleOf, summaryOf, UserError } from "../../errors.ts";
+import { UserError } from "../../errors.ts";
 import { REPLICATE_THIN } from "../../state/settings/keys.ts";
 import type { SettingChange, Settings } from "../../state/settings/settings.ts";
-import { assertNoOlderNodes } from "../../storage/thin/refusals.ts";
 
 const OPT_IN = `tailmox config set ${REPLICATE_THIN.key} on`;
 
@@ -19,18 +18,8 @@ export function notOptedIn(): UserError {
   });
 }
 
-/** What `replicate --auto` adds to its plan. An older node does not keep it from replicating ZFS. */
-export async function planOptIn(
-  cluster: Cluster,
-  settings: Settings,
-): Promise<{ changes: SettingChange[]; notes: string[] }> {
-  if (settings.get(REPLICATE_THIN) !== undefined || nodesWithThin(await cluster.config()).length < 2)
-    return { changes: [], notes: [] };
-  const error = await obstacleOf(() => assertNoOlderNodes(cluster));
-  if (!error) return { changes: [[REPLICATE_THIN, "on"]], notes: [] };
-  const { message, fix } = summaryOf(error);
-  return {
-    changes: [],
-    notes: [`!! Guests on LVM-thin are left out, because ${message}.`, `   Fix: ${fix}. Then run: ${OPT_IN}`],
-  };
+/** The setting that `replicate --auto` adds to its plan, unless the owner has already chosen. */
+export async function planOptIn(cluster: Cluster, settings: Settings): Promise<SettingChange[]> {
+  const isChosen = settings.get(REPLICATE_THIN) !== undefined;
+  return isChosen || nodesWithThin(await cluster.config()).length < 2 ? [] : [[REPLICATE_THIN, "on"]];
 }

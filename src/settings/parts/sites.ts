@@ -40,7 +40,7 @@ export const sitesPart: Part = {
   preview,
 };
 
-/** Proxmox's own tools and older releases remove a host without its site, and its successor may be somewhere else. */
+/** Proxmox's own tools remove a host without its site, and its successor may be somewhere else. */
 async function staleSettings(here: Reader, { texts }: Settings, sites: Sites): Promise<Setting[]> {
   const nodes = [...texts.keys()].flatMap((key) => /^site\.([^.]+)$/.exec(key)?.[1] ?? []);
   const isQdeviceGone =

@@ -75,7 +75,7 @@ const failoverJson = z.object({
   trouble: line.optional(),
   shortage: line.optional(),
   detected: z.boolean().optional(),
-  // The previous release drops the next three fields whenever it writes the file, so their absence proves nothing.
+  // Early builds dropped the next three fields whenever they wrote the file, so their absence proves nothing.
   isPartialSync: z.boolean().optional(),
   isChosen: z.boolean().optional(),
   isBeingUndone: z.boolean().optional(),

@@ -120,7 +120,7 @@ export const SWITCHES_STATE: StateFile<z.output<typeof switchesJson>> = {
   fix: `run mv ${SWITCHES_FILE} /root/. Do not unlock a guest that it lists before you have checked its disks with zfs list or lvs`,
 };
 
-/** The switches with `restore` have a file of their own, because an earlier release would finish them as an undo. */
+/** The switches with `restore` are stored in a file of their own. */
 export const RESTORING_STATE: typeof SWITCHES_STATE = {
   ...SWITCHES_STATE,
   path: RESTORING_FILE,

@@ -1,6 +1,6 @@
 /**
- * Converts what people type, and what tailmox prints, to the spelling that is stored. Proxmox and older releases read
- * only that one. Text that is ambiguous stays as it is, so that the schema refuses it.
+ * Converts what people type, and what tailmox prints, to the spelling that is stored. Proxmox reads only
+ * that one. Text that is ambiguous stays as it is, so that the schema refuses it.
  */
 
 import { z } from "zod";

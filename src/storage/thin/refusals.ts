@@ -1,21 +1,18 @@
 /** What has to hold before replication on LVM-thin is switched on, and what the owner has to know about it. */
 
-import type { Cluster } from "../../cluster/cluster.ts";
-import { obstacleOf, throwAll, UserError } from "../../errors.ts";
+import { throwAll, UserError } from "../../errors.ts";
 import type { Reader } from "../../host/host.ts";
-import { versionThere } from "../../host/program.ts";
 import { snapshotNames } from "../../pve/guests/config.ts";
 import type { GuestSetup } from "../../pve/guests/guest.ts";
 import { COUNT_LIMITS, countFrom, describeCount, renewalAdvice } from "../../storage-tools/lvm/counters.ts";
 import { type LvName, lvPath } from "../../storage-tools/lvm/list.ts";
 import { escaped, LONGEST_GROUP } from "../../storage-tools/lvm/names.ts";
 import { thinObstacles } from "../../storage-tools/lvm/support.ts";
-import { FIRST_WITH_THIN, VERSION } from "../../version.ts";
 import { GIVE_UP_NOTE } from "./part.ts";
 import type { ThinNode } from "./pools.ts";
 
-/** Throws E_COPY_STORAGE for an older tailmox in the cluster, and for an unsafe kernel on one of these nodes. */
-export async function assertThinReady(cluster: Cluster, ...nodes: readonly Reader[]): Promise<void> {
+/** Throws E_COPY_STORAGE for an unsafe kernel on one of these nodes. */
+export async function assertSafeKernels(...nodes: readonly Reader[]): Promise<void> {
   const kernels = (await Promise.all(nodes.map(thinObstacles))).flat().map(
     ({ what, fix }) =>
       new UserError("E_COPY_STORAGE", what, {
@@ -24,31 +21,7 @@ export async function assertThinReady(cluster: Cluster, ...nodes: readonly Reade
         fix: `${fix}. To replicate with this kernel anyway: tailmox replicate VMID NODE --accept-risk thin-kernel`,
       }),
   );
-  throwAll([await obstacleOf(() => assertNoOlderNodes(cluster)), ...kernels]);
-}
-
-/** Throws E_COPY_STORAGE. Every node has to answer before the cluster's first job on LVM-thin, but not for later ones. */
-export async function assertNoOlderNodes(cluster: Cluster): Promise<void> {
-  const hasJob = (await cluster.replication.jobs()).some(({ kind }) => kind === "thin");
-  const likely = "an older tailmox neither runs the jobs of LVM-thin, nor finds their replicas in a failover";
-  const refusal = (what: string, fix: string) => new UserError("E_COPY_STORAGE", what, { likely, fix });
-  const nodes = await cluster.tryNodes([...(await cluster.config()).members.keys()]);
-  const errors = [...nodes].map(async ([name, reached]) => {
-    if (reached.kind !== "host")
-      return hasJob
-        ? undefined
-        : refusal(
-            `${name} does not answer, so its version of tailmox is unknown`,
-            `bring ${name} back online. If it is gone permanently: tailmox remove ${name}`,
-          );
-    const version = (await versionThere(reached.host)) ?? VERSION;
-    if (version === VERSION || Bun.semver.order(version, FIRST_WITH_THIN) >= 0) return undefined;
-    return refusal(
-      `${name} has tailmox ${version}, which cannot replicate LVM-thin`,
-      "tailmox upgrade --tailmox-only",
-    );
-  });
-  throwAll(await Promise.all(errors));
+  throwAll(kernels);
 }
 
 /** A volume group of the default size cannot list two versions of many more disks, and a sync needs both. */

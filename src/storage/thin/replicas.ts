@@ -33,7 +33,7 @@ import { identityOf } from "./layout.ts";
 import { readPair, type Side, sideOf } from "./pair.ts";
 import { choosePools, readPlacedPair } from "./places.ts";
 import type { ThinNode } from "./pools.ts";
-import { assertNoOlderNodes, assertThinReady, assertWithinLimits, thinNotes } from "./refusals.ts";
+import { assertSafeKernels, assertWithinLimits, thinNotes } from "./refusals.ts";
 import { findUnsent, syncOnce, takeFor } from "./run.ts";
 import { receiveSeed } from "./send.ts";
 import { lvOf, readStore, type Store } from "./store.ts";
@@ -115,10 +115,11 @@ function asReplica(cluster: Cluster, facts: Facts): Replica {
     unsent,
     // A linked clone does not depend on its template.
     missingTemplates: () => [],
-    assertSupported: (mayRiskKernel) =>
-      mayRiskKernel ? assertNoOlderNodes(cluster) : assertThinReady(cluster, from, to),
+    async assertSupported(mayRiskKernel) {
+      if (!mayRiskKernel) await assertSafeKernels(from, to);
+    },
     async assertSafe({ isAutomatic }) {
-      if (isAutomatic) await assertThinReady(cluster, from, to);
+      if (isAutomatic) await assertSafeKernels(from, to);
       // The target's storages have no aliases before the first sync.
       const poolOf = ({ pools }: ThinNode, name: string) => pools.get(dirname(name));
       assertWithinLimits(guest.title, names, [

@@ -36,22 +36,6 @@ it("the disk that it has already saved is not taken for unreplicated data after 
   expect(records(sim).map(({ reason, kept }) => [reason, kept.length])).toEqual([["restore", 2]]);
 });
 
-it("the record in which the previous release has taken that disk for unreplicated data is withdrawn", async (sim) => {
-  await addHistory(sim);
-  await killAt(sim, BETWEEN_DISKS, restoring("two"));
-  // Without the restore's record, this release does the same.
-  await shell(sim, "pve1", `mv ${RESTORING_STATE.path} /etc/pve/hidden`);
-  await sim.crash("pve1");
-  await bringBack(sim);
-  expect(records(sim)).toMatchObject([{ detected: true }]);
-  await shell(sim, "pve1", `mv /etc/pve/hidden ${RESTORING_STATE.path}`);
-  await sim.crash("pve1");
-  await bringBack(sim);
-  expect(records(sim)).toEqual([]);
-  await sim.run("pve1", restoring("two"));
-  expect(records(sim).map(({ reason, kept }) => [reason, kept.length])).toEqual([["restore", 2]]);
-});
-
 it("replicate does not copy disks from two different times", async (sim) => {
   await addHistory(sim);
   await killAt(sim, BETWEEN_DISKS, restoring("two"));

@@ -3,7 +3,6 @@ import { reasonOf, UserError } from "../../../src/errors.ts";
 import { findMigrations } from "../../../src/migrate/plan.ts";
 import { parseSections } from "../../../src/pve/files/section-file.ts";
 import { migrateCommand } from "../../../src/pve/guests/guests.ts";
-import { OLDEST_PEER } from "../../../src/version.ts";
 import { type Simulator, simulate } from "../../sim/simulator.ts";
 import { addThinStorage, fillThinPool } from "../../sim/thin-pools.ts";
 import { errorOf } from "../failover/on-simulator.ts";
@@ -130,15 +129,10 @@ test(
   60_000,
 );
 
-test("a stopped guest of HA is not copied beside an older tailmox", () =>
+test("a stopped guest of HA is copied, and stays off", () =>
   simulate({}, async (sim) => {
     await prepare(sim, { disks: ["local-zfs", "local-zfs"], running: false, ha: true });
     skipSecondDisk(sim);
-    sim.interceptors.push((line) =>
-      line === "pve2: tailmox --version" ? { stdout: `tailmox ${OLDEST_PEER}\n` } : undefined,
-    );
-    expect(await planOf(sim, false)).toContain("tailmox upgrade --tailmox-only");
-    sim.interceptors.pop();
     await migrate(sim, RATE);
     expect(stateOf(sim)).toBe("off on pve2");
   }));

@@ -188,13 +188,3 @@ test("the alerts that an earlier release has saved are neither sent again nor re
   ]);
   expect(one.text).toEndWith("tailmox doctor --dismiss replication:pve1 guest-cannot-start:104");
 });
-
-test("beside a sender of an earlier release, this monitor sends only what that one does not", async () => {
-  one = monitor("pve2");
-  one.peers.set("pve1", { told: {}, resolved: [], affected: {} });
-  expect(await one.sees(HOUR_S, [failing("100")])).toEqual([]);
-  one.peers.set("pve1", { told: { "replication pve1": "pve1" }, resolved: [], affected: {} });
-  expect(await one.sees(HOUR_S, [failing("100")])).toEqual([]);
-  expect(await one.sees(HOUR_S, [failing("100"), failing("101")])).toEqual(["replication 101"]);
-  expect(await one.sees(HOUR_S, [])).toEqual([]);
-});

@@ -27,13 +27,9 @@ test("prerm stops the timer and its service before it removes the protection", (
   expect(Object.keys(files).join()).not.toContain("tailmox-config");
 });
 
-test.each([
-  ["echo E_USAGE >&2; exit 2", {}],
-  ["exit 0", TIMER],
-  ["exit 124", TIMER],
-])("postrm removes the timer only for a release that does not know its command: %s", (timeout, files) => {
-  const result = runInRoot("postrm", "upgrade", { files: TIMER, programs: { systemctl: "", timeout } });
-  expect([result.status, result.files]).toEqual([0, files]);
+test("postrm leaves the units in place during an update", () => {
+  const result = runInRoot("postrm", "upgrade", { files: TIMER });
+  expect([result.status, result.files]).toEqual([0, TIMER]);
 });
 
 test.each([
@@ -75,15 +71,12 @@ test("a removal names a command that deletes the restore points, and no other sn
   expect(stdout).toBe(`destroy: ${point}\n`);
 });
 
-test.each([
-  ["prerm", "remove"],
-  ["postrm", "upgrade"],
-])("%s keeps the owner's masks", (script, action) => {
+test("prerm keeps the owner's masks", () => {
   const masks = ["config.timer", "start-guests.service", "takeover.service"].map(
     (name) => `etc/systemd/system/tailmox-${name}`,
   );
   const links = masks.map((path) => `ln -sf /dev/null ${path}\n`).join("");
-  const { status, stdout } = runScript(`../packaging/${script}`, [action], {
+  const { status, stdout } = runScript("../packaging/prerm", ["remove"], {
     files: TIMER,
     programs: { systemctl: "", timeout: "echo E_USAGE" },
     prelude: `DPKG_ROOT=$PWD\n${links}trap 'echo left: etc/systemd/system/*' EXIT\n`,

@@ -94,7 +94,7 @@ test("nodes that are offline or have an older release are named", () =>
 
 test.each([
   ["0.1.0", 1],
-  ["0.2.0-dev.20261231220659", 1],
+  ["0.2.0-dev.20270105061557", 1],
   [OLDEST_PEER, 0],
   ["0.2.0", 0],
 ])("doctor says whether tailmox %s on another node is too old", (version, count) =>

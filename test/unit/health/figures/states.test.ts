@@ -94,7 +94,7 @@ test("a disabled job, a failing job and a tag each take a guest out of the count
     expect(summary).toMatchObject({ level: "danger", protected: 1 });
   }));
 
-test("on ZFS, the other node's monitor passes on the points, unless it is of an earlier release", () =>
+test("on ZFS, the other node's monitor passes on the points, which are unknown if its report lacks them", () =>
   simulate(PAIR, async (sim) => {
     await sim.addGuest("100", { replicas: ["pve2"] });
     await set(sim, RESTORE_POINTS, "keep-daily=2");

@@ -2,7 +2,6 @@ import { expect, test } from "bun:test";
 import { removeFromCluster } from "../../../../src/membership/remove/remove.ts";
 import { changeSettings } from "../../../../src/settings/index.ts";
 import { REPLICATE_THIN } from "../../../../src/state/settings/keys.ts";
-import { readSettings } from "../../../../src/state/settings/settings.ts";
 import { acceptDefaults, alarmsOn } from "../../../everyday/simulated.ts";
 import { meters } from "../../../sim/meter.ts";
 import { authorize } from "../../../sim/programs/join.ts";
@@ -42,20 +41,6 @@ test("--auto leaves LVM-thin alone if the owner has said so", () =>
     await sim.run("pve1", auto());
     expect(await settle(sim)).toEqual([]);
     expect(ours(sim, "pve1")).toEqual([]);
-  }));
-
-test("beside an older tailmox, --auto covers only ZFS, and opting in is refused", () =>
-  simulate({ ...PAIR, storage: "both" }, async (sim) => {
-    await sim.addGuest("100");
-    await sim.addGuest("101", { disks: ["local-lvm"] });
-    sim.interceptors.push((line) =>
-      /^pve2: .*tailmox.* --version/.test(line) ? { stdout: "tailmox 0.1.0\n" } : undefined,
-    );
-    await sim.run("pve1", auto());
-    await settle(sim);
-    expect(await jobsIn(sim)).toEqual(["100-0 pve1 pve2"]);
-    expect(await optIn(sim).catch((error) => error.fix)).toContain("upgrade");
-    expect((await sim.run("pve1", ({ here }) => readSettings(here))).get(REPLICATE_THIN)).toBeUndefined();
   }));
 
 test("setup protects the guests of two default hosts with those hosts alone", () =>

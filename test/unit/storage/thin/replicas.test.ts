@@ -1,7 +1,6 @@
 import { expect, test } from "bun:test";
 import { runSyncService } from "../../../../src/services/copy.ts";
 import { driver } from "../../../../src/storage/disks.ts";
-import { OLDEST_PEER } from "../../../../src/version.ts";
 import { WRITE_BYTES } from "../../../sim/pool-space.ts";
 import { startUnit, stopUnit } from "../../../sim/programs/systemd.ts";
 import { slowLinks } from "../../../sim/programs/zfs-streams.ts";
@@ -144,21 +143,9 @@ test.each(["pve1", "pve2"])("an unsafe kernel on %s needs the named risk", (node
   }),
 );
 
-it("a third node with an older or an unknown tailmox is an obstacle", async (sim) => {
+it("a third node that is off is no obstacle", async (sim) => {
   await add(sim, { replicas: [] });
-  sim.interceptors.push((line) =>
-    line === "pve3: tailmox --version" ? { stdout: `tailmox ${OLDEST_PEER}\n` } : undefined,
-  );
-  await expectRefusal(sim, "E_COPY_STORAGE", "pve1", replicate({ mayRiskKernel: true }));
   await sim.crash("pve3");
-  await expectRefusal(sim, "E_COPY_STORAGE", "pve1", replicate());
-});
-
-it("a third node with a newer tailmox is no obstacle", async (sim) => {
-  await add(sim, { replicas: [] });
-  sim.interceptors.push((line) =>
-    line === "pve3: tailmox --version" ? { stdout: "tailmox 99.0.0\n" } : undefined,
-  );
   expect(await sim.run("pve1", replicate())).toMatchObject({ outcome: "queued" });
 });
 
