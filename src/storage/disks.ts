@@ -29,7 +29,6 @@ import type { Sides } from "./unreplicated.ts";
 import type { Scope } from "./volume.ts";
 import { zfsDriver as zfs, zfsGuard, zfsUpkeep } from "./zfs/driver.ts";
 import { rebaseReplicas, updateReplica } from "./zfs/exchange.ts";
-import { stopSyncing } from "./zfs/sync/remove.ts";
 
 export { readLogicalBytes } from "../storage-tools/zfs/datasets.ts";
 export { transferLimitPart } from "./zfs/job-rates.ts";
@@ -175,7 +174,6 @@ export const driver = {
   zfsUpkeep,
   /** Runs a job to its end. Throws E_COPY_FAILED, or E_COPY_ROOM if a move does not fit into a thin pool. */
   sync: runJob,
-  stopSyncing,
   /** This follows `exchange`. On LVM-thin, the next sync builds on the same base as before. */
   async rebase(cluster: Cluster, change: DataSwitch): Promise<void> {
     if (splitSwitch(change).some(([one]) => one === zfs)) await rebaseReplicas(cluster, change);
