@@ -114,7 +114,7 @@ const packetJson = z.discriminatedUnion("kind", [
   }),
 ]);
 
-/** What a host tells its peers while tailmox runs on it. Older releases read these fields, so their names must stay. */
+/** What a host tells its peers while tailmox runs on it. Peers may run another release, so their names must stay. */
 export type BeaconFacts = Readonly<z.output<typeof factsJson>>;
 
 /** Validates the facts that a peer sent. Returns undefined if they are invalid. */

@@ -9,7 +9,7 @@ import { EXPLAINED_ERRORS } from "../../../src/error-codes.ts";
 import { COMMANDS, whatIsMeant } from "../../../src/program.ts";
 import { SWITCHES } from "../../../src/settings/switches.ts";
 import { SETTINGS } from "../../../src/state/settings/keys.ts";
-import { EARLIER_WORDS } from "./help-earlier-words.ts";
+import { SEARCHED_WORDS } from "./help-words.ts";
 
 describe("a page in the terminal", () => {
   test("shows a table as a list that names its columns", () => {
@@ -135,9 +135,9 @@ describe("tailmox help WORD", () => {
     expect(wrong).toEqual([]);
   });
 
-  test("every word that an earlier version knew still opens a page or a section", () => {
+  test("every word for which owners search opens a page or a section", () => {
     const opens = (word: string) => (matchesFor(word)[0]?.kind ?? "scattered") !== "scattered";
-    expect(EARLIER_WORDS.filter((word) => !opens(word))).toEqual([]);
+    expect(SEARCHED_WORDS.filter((word) => !opens(word))).toEqual([]);
   }, 300_000);
 
   test.each([...SETTINGS, ...SWITCHES].filter(({ key }) => !(key in TOPICS)))(

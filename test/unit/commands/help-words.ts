@@ -1,5 +1,5 @@
-/** The words besides its topics for which `tailmox help` of commit 79839d48 or later showed a page. */
-export const EARLIER_WORDS = `
+/** Words for which owners search the manual, besides its topics. */
+export const SEARCHED_WORDS = `
 overview, introduction, architecture, concepts, stretch cluster, corosync, quorum, votes, is this for me,
 cost, price, licence, license, subscription, requirement, prerequisites, limitations, limits, supported,
 versions, tested, ceph, wan, storage, lxc, container, containers, vlan, nodes, installation, download,
