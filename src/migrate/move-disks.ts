@@ -12,7 +12,7 @@ import { moveVolume } from "../pve/guests/guests.ts";
 import type { PveNode } from "../pve/nodes.ts";
 import { syncNode } from "../pve/publish-address.ts";
 import { movesOnlyWhileOff } from "../replica-plan/move-advice.ts";
-import { roomBefore } from "../space/limits.ts";
+import { roomFor } from "../space/decide.ts";
 import { withMeasuredSize } from "../storage/measure.ts";
 import { isCloudInitName } from "../storage-tools/volume-names.ts";
 import { freeVolume } from "../versions/old-disks.ts";
@@ -26,7 +26,7 @@ export function isMovedWhileOff(guest: GuestSetup, { volume }: DiskMove): boolea
 /** What a command may put on a storage. One that cannot be measured has no room. */
 export function roomOn(spaces: readonly Space[] | string, id: string): number {
   const space = typeof spaces === "string" ? undefined : spaces.find(({ storage }) => storage === id);
-  return space?.active ? roomBefore({ freeBytes: space.avail, totalBytes: space.total ?? 0 }, "command") : 0;
+  return space?.active ? roomFor({ freeBytes: space.avail, totalBytes: space.total ?? 0 }, "command") : 0;
 }
 
 /** Prepares the migration of a guest that is off. */

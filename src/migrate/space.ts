@@ -63,11 +63,9 @@ export function spaceCheck(cluster: Cluster, target: PveNode, guests: readonly G
   };
 }
 
-/** It asks for no margin, because a migration may be the way off a node that is full. */
 function assertSourceRoom(guest: GuestSetup, { guest: { volumes }, source, onSource, jobKind }: Replica) {
   // transport.ts has asked a thin pool, whose points may give way.
-  const shortage =
-    jobKind === "zfs" && findShortage(onSource, snapshotNeeds(onSource, volumes), SNAPSHOT_BYTES);
+  const shortage = jobKind === "zfs" && findShortage(onSource, snapshotNeeds(onSource, volumes), "departure");
   if (!shortage) return;
   const { parent, missing } = shortage;
   throw refusal(

@@ -71,6 +71,14 @@ const RULES = {
   },
   /** A first sync stops early in LVM's list, so that the replicas that exist can go on. */
   replica: { level: "sync", list: LIST_LIMITS.replica, displaces: POINTS },
+  /** A new replica that tailmox chooses by itself must not raise an alert, because nobody sees its plan. */
+  "automatic replica": { level: "alert", displaces: POINTS },
+  /** Neither must a disk that tailmox advises the owner to move. */
+  move: { level: "alert", displaces: [] },
+  /** A snapshot or a stream that tailmox itself adds on ZFS. It stops where the upkeep would begin to delete replicas. */
+  stream: { level: "guests", displaces: [] },
+  /** The snapshot of a migration needs no margin, because that may be the way off a node that is full. */
+  departure: { level: "full", displaces: [] },
   sync: { level: "sync", list: LIST_LIMITS.sync, displaces: [...POINTS, "kept"] },
   /** The archive of a guest without a replica, at either site, and vzdump's temporary files. */
   backup: { level: "sync", displaces: POINTS },
@@ -173,6 +181,22 @@ export function outranksHistory(purpose: Purpose): boolean {
 export function receiverLevel(purpose: Purpose): Level {
   const { level } = RULES[purpose];
   return LIMITS[level] < LIMITS.sync ? "sync" : level;
+}
+
+/**
+ * LVM's list in its default size, as shares: the installer's volumes and the head, and one disk of a version on a target
+ * (docs/dev/facts/lvm-thin.md#full-pools).
+ */
+const DEFAULT_LIST = { used: 0.028, perVolume: 775 / (510 * 1024) };
+
+/** How many disks, its own and replicas, a volume group holds before the upkeep deletes one of this many points of each. */
+export function disksWithAllPoints(points: number): number {
+  const pool = { freeBytes: 1, totalBytes: 1, list: DEFAULT_LIST };
+  // Each disk also has the version of its last sync.
+  const fits = (disks: number) => !shortageOf(pool, { purpose: "history", volumes: disks * (points + 1) });
+  let disks = 0;
+  while (fits(disks + 1)) disks++;
+  return disks;
 }
 
 /** The pool after these have been deleted. */

@@ -19,6 +19,8 @@ export const LIMITS = {
   guests: 0.95,
   /** A guest would start, but might use up the rest at once. */
   exhausted: 0.99,
+  /** ZFS may refuse even a snapshot. */
+  full: 1,
 } as const;
 export type Level = keyof typeof LIMITS;
 
@@ -41,6 +43,7 @@ export interface Capacity {
 
 /** How much a pool takes before it reaches a level. It is negative beyond that. */
 export function roomBefore({ freeBytes, totalBytes }: Capacity, level: Level): number {
+  if (level === "full") return freeBytes - SNAPSHOT_BYTES;
   const sizeBytes = Math.min(totalBytes, LARGEST_BYTES[level === "exhausted" ? level : "usually"]);
   return freeBytes - Math.round((1 - LIMITS[level]) * sizeBytes);
 }
@@ -50,9 +53,8 @@ export function percentOf(level: Level, totalBytes = 1e9): number {
   return Math.round((100 * roomBefore({ freeBytes: totalBytes, totalBytes }, level)) / totalBytes);
 }
 
-/** In a pool that is "full", ZFS may refuse even a snapshot. */
 export function fillOf(pool: Capacity): "full" | "exhausted" | "low" | "filling" | "ok" {
-  if (pool.freeBytes < SNAPSHOT_BYTES) return "full";
+  if (roomBefore(pool, "full") < 0) return "full";
   if (roomBefore(pool, "exhausted") < 0) return "exhausted";
   if (roomBefore(pool, "sync") < 0) return "low";
   return roomBefore(pool, "alert") < 0 ? "filling" : "ok";

@@ -4,7 +4,7 @@ import type { Section } from "../pve/files/section-file.ts";
 import { isThinStorage } from "../pve/files/thin-storages.ts";
 import { zfsPoolOf } from "../pve/guests/storage.ts";
 import type { Room } from "../replica-plan/types.ts";
-import { roomBefore } from "../space/limits.ts";
+import { roomFor } from "../space/decide.ts";
 import type { StorageFacts } from "../storage-tools/probes.ts";
 import { guestOfDisk, isThin } from "../storage-tools/volume-names.ts";
 import { thinFactsOf } from "./probed.ts";
@@ -26,7 +26,7 @@ export function roomOf(
         return thin && freeIn(thin, storage, purpose);
       }
       const space = factsOf(node)?.space?.get(zfsPoolOf(storage) ?? "");
-      return space && Math.max(0, roomBefore(space, purpose === "move" ? "alert" : "sync"));
+      return space && Math.max(0, roomFor(space, purpose));
     },
     toSend(dataset, home, target) {
       const [source, there] = [thinOf(home), thinOf(target)];

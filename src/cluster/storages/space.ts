@@ -1,9 +1,10 @@
-/** How much space has to stay free in a pool, and what the owner is told when it does not. */
+/** Puts the needs of volumes to src/space/decide.ts, and words what the owner is told about a pool that lacks room. */
 
 import { dirname } from "node:path/posix";
 import { UserError } from "../../errors.ts";
 import { size } from "../../format.ts";
-import { type Capacity, fillOf, roomBefore } from "../../space/limits.ts";
+import { type Purpose, shortageOf } from "../../space/decide.ts";
+import { type Capacity, fillOf } from "../../space/limits.ts";
 import type { PoolSpace, Usages } from "../../storage-tools/pool.ts";
 import { isThin, poolOf, shownName } from "../../storage-tools/volume-names.ts";
 
@@ -34,13 +35,8 @@ export function snapshotNeeds(usages: Usages, volumes: readonly { readonly datas
 }
 
 /** Throws E_COPY_ROOM if `findShortage` finds one. */
-export function assertCapacity(
-  node: string,
-  usages: Usages,
-  needs: readonly SpaceNeed[],
-  marginBytes?: number,
-): void {
-  const shortage = findShortage(usages, needs, marginBytes);
+export function assertCapacity(node: string, usages: Usages, needs: readonly SpaceNeed[]): void {
+  const shortage = findShortage(usages, needs);
   if (!shortage) return;
   const { parent, available, missing } = shortage;
   throw new RoomError(
@@ -54,16 +50,12 @@ export function assertCapacity(
   );
 }
 
-/**
- * Finds a storage's dataset that lacks space for these needs and a margin. By default, the margin is what a pool
- * keeps for its guests.
- */
-export function findShortage(usages: Usages, needs: readonly SpaceNeed[], marginBytes?: number) {
+/** Finds a storage's dataset into which these needs do not fit unless something gives way. */
+export function findShortage(usages: Usages, needs: readonly SpaceNeed[], purpose: Purpose = "stream") {
   for (const parent of new Set(needs.map(({ dataset }) => dirname(dataset)))) {
-    const { used = 0, available = 0 } = usages.get(parent) ?? {};
-    const margin = marginBytes ?? -roomBefore({ freeBytes: 0, totalBytes: used + available }, "guests");
-    const missing = neededIn(parent, needs) + margin - available;
-    if (missing > 0) return { parent, available, missing };
+    const shortage = shortageOf(capacityAfter(parent, usages, needs), { purpose });
+    if (shortage)
+      return { parent, available: usages.get(parent)?.available ?? 0, missing: shortage.missingBytes };
   }
   return undefined;
 }
@@ -99,9 +91,6 @@ export function describeSpace(node: string, space: PoolSpace): string {
   return `${subject} has only ${size(freeBytes)} ${isQuota ? "of its quota " : ""}free (${percent} %)`;
 }
 
-/** The fill level that automatic replication must not reach. It leaves more free than a command, because nobody sees its plan. */
-export type FillLimit = "filling" | "low";
-
 /** A storage's dataset as it would be with these needs. */
 export function capacityAfter(parent: string, usages: Usages, needs: readonly SpaceNeed[]): Capacity {
   const { used = 0, available = 0 } = usages.get(parent) ?? {};
@@ -111,23 +100,17 @@ export function capacityAfter(parent: string, usages: Usages, needs: readonly Sp
   return { freeBytes: available - neededIn(parent, needs), totalBytes: total };
 }
 
-/** What would stay free in a storage's dataset. */
-export function roomAfter(parent: string, usages: Usages, needs: readonly SpaceNeed[], limit: FillLimit) {
-  const after = capacityAfter(parent, usages, needs);
-  return { left: after.freeBytes, isEnough: roomBefore(after, limit === "low" ? "sync" : "alert") >= 0 };
-}
-
 /** Throws E_COPY_ROOM if a guest's `own` snapshots would take too much. Those of thin disks take nothing, and always pass. */
 export function assertSourceRoom(
   node: string,
   usages: Usages,
   own: readonly SpaceNeed[],
   others: readonly SpaceNeed[],
-  limit: FillLimit,
+  purpose: Purpose,
 ): void {
   const lacking = own.filter(
     ({ dataset, bytes }) =>
-      bytes > 0 && !roomAfter(dirname(dataset), usages, [...own, ...others], limit).isEnough,
+      bytes > 0 && shortageOf(capacityAfter(dirname(dataset), usages, [...own, ...others]), { purpose }),
   );
   if (lacking.length > 0) throw sourceIsFull(node, lacking);
 }

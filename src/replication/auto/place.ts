@@ -6,7 +6,6 @@ import { hasNoReplicaTag, predecessorOf } from "../../cluster/replicas/remembere
 import { isSameSite, siteOf } from "../../cluster/sites/sites.ts";
 import {
   assertSourceRoom,
-  type FillLimit,
   RoomError,
   snapshotNeeds,
   sourceIsFull,
@@ -39,7 +38,7 @@ import type { Usages } from "../../storage-tools/pool.ts";
 import { isThin } from "../../storage-tools/volume-names.ts";
 import { expectedMbit, type PlannedSync, planSync, type SyncSettings, withSettingsOf } from "../plan.ts";
 import { type ClusterView, isRestorable, type Survey, type Surveyed } from "./survey.ts";
-import { Target } from "./target.ts";
+import { type ReplicaPurpose, Target } from "./target.ts";
 import { notOptedIn } from "./thin.ts";
 
 export interface Placement {
@@ -174,9 +173,9 @@ class Placer implements Placement {
       syncs.unshift(await this.syncOf(template, name));
     }
     const all = syncs.map(({ facts }) => facts);
-    const limit = one.missed.length > 0 ? "low" : "filling";
-    this.assertSourceRoom(all, own.facts.onSource, limit);
-    const freeBytes = await target.assertRoom(all, limit);
+    const purpose = one.missed.length > 0 ? "replica" : "automatic replica";
+    this.assertSourceRoom(all, own.facts.onSource, purpose);
+    const freeBytes = await target.assertRoom(all, purpose);
     // The owner chose the node that this one replaces, and `doctor` reports it if the guest cannot start there.
     const starts =
       !hasChoice || one.replacements.includes(name) || (await target.starts(one.guest, own.facts));
@@ -184,7 +183,7 @@ class Placer implements Placement {
   }
 
   /** Counts the snapshots that the queued and planned syncs have yet to take, too. Throws E_COPY_ROOM. */
-  private assertSourceRoom(all: readonly ReplicaFacts[], onSource: Usages, limit: FillLimit): void {
+  private assertSourceRoom(all: readonly ReplicaFacts[], onSource: Usages, purpose: ReplicaPurpose): void {
     const { source, queue } = this.survey;
     const coming = [...queue, ...this.planned.map(({ sync }) => sync)].filter(({ cancelled }) => !cancelled);
     const names = [...new Set(coming.flatMap(({ datasets }) => datasets))];
@@ -196,7 +195,7 @@ class Placer implements Placement {
       onSource,
       all.flatMap(({ disks }) => disks),
     );
-    assertSourceRoom(source.name, onSource, own, others, limit);
+    assertSourceRoom(source.name, onSource, own, others, purpose);
   }
 
   /** The checks that need no other node come first. */

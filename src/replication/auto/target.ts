@@ -3,7 +3,7 @@
 import { dirname } from "node:path/posix";
 import type { Cluster } from "../../cluster/cluster.ts";
 import { readClusterFacts } from "../../cluster/guests/cluster-facts.ts";
-import { type FillLimit, roomAfter, type SpaceNeed, wouldGetFull } from "../../cluster/storages/space.ts";
+import { capacityAfter, type SpaceNeed, wouldGetFull } from "../../cluster/storages/space.ts";
 import { UserError } from "../../errors.ts";
 import { assessGuest } from "../../placement/assess.ts";
 import { type NodeFacts, readNodeFacts } from "../../placement/node-facts.ts";
@@ -13,6 +13,7 @@ import type { GuestSetup } from "../../pve/guests/guest.ts";
 import { snippetsOf } from "../../pve/guests/snippets.ts";
 import { type HaConfig, nodeAffinityOf } from "../../pve/ha/rules.ts";
 import { onlineNode } from "../../quorum/splits/online.ts";
+import { type Purpose, shortageOf } from "../../space/decide.ts";
 import type { InitialSync } from "../../state/records/initial-syncs.ts";
 import { withReplicas } from "../../storage/probed.ts";
 import type { ReplicaFacts } from "../../storage/replicas.ts";
@@ -22,6 +23,8 @@ import { withoutPoints } from "../../versions/intake.ts";
 import { targetNeeds } from "../plan.ts";
 import { readQueue } from "../queue.ts";
 import type { ClusterView } from "./survey.ts";
+
+export type ReplicaPurpose = Extract<Purpose, "replica" | "automatic replica">;
 
 /** Each fact is read once, and only when a guest has passed the cheaper checks. The messages name no varying figures. */
 export class Target {
@@ -41,26 +44,30 @@ export class Target {
     this.added.push(...targetNeeds(facts));
   }
 
-  /** Returns the bytes that would stay free. Throws E_COPY_ROOM if a pool would reach the fill level `limit`. */
-  async assertRoom(all: readonly ReplicaFacts[], limit: FillLimit): Promise<number> {
+  /** Returns the bytes that would stay free. Throws E_COPY_ROOM if a pool would get too full. */
+  async assertRoom(all: readonly ReplicaFacts[], purpose: ReplicaPurpose): Promise<number> {
     const own = all.flatMap(targetNeeds);
     const datasets = all[0]?.onTarget ?? new Map();
     try {
-      return await this.roomIn(datasets, own, limit);
+      return await this.roomIn(datasets, own, purpose);
     } catch (error) {
       if (!(error instanceof UserError && error.code === "E_COPY_ROOM")) throw error;
       // Restore points keep a healthy pool above that level, and they give way to a replica.
       const after = await withoutPoints(this.cluster, this.name, datasets, own, this.points).catch(
         () => datasets,
       );
-      return this.roomIn(after, own, limit);
+      return this.roomIn(after, own, purpose);
     }
   }
 
-  private async roomIn(datasets: Usages, own: readonly SpaceNeed[], limit: FillLimit): Promise<number> {
+  private async roomIn(
+    datasets: Usages,
+    own: readonly SpaceNeed[],
+    purpose: ReplicaPurpose,
+  ): Promise<number> {
     const planned = [...own, ...this.added, ...this.claimed(datasets)];
     const leftAfter = (needs: readonly SpaceNeed[]) =>
-      Math.min(...own.map(({ dataset }) => this.leftIn(dirname(dataset), datasets, needs, limit)));
+      Math.min(...own.map(({ dataset }) => this.leftIn(dirname(dataset), datasets, needs, purpose)));
     leftAfter(planned);
     const unclaimed = (await this.readQueued()).filter(({ guest }) => !this.claimOf(guest));
     const requested = unclaimed.flatMap(({ datasets: names, leftBytes }) =>
@@ -69,10 +76,10 @@ export class Target {
     return leftAfter([...planned, ...requested]);
   }
 
-  private leftIn(parent: string, datasets: Usages, needs: readonly SpaceNeed[], limit: FillLimit) {
-    const { left, isEnough } = roomAfter(parent, datasets, needs, limit);
-    if (isEnough) return left;
-    const likely = `automatic replication leaves ${limit === "low" ? "10 % or 500 GB" : "20 % or 1 TB"} free`;
+  private leftIn(parent: string, datasets: Usages, needs: readonly SpaceNeed[], purpose: ReplicaPurpose) {
+    const after = capacityAfter(parent, datasets, needs);
+    if (!shortageOf(after, { purpose })) return after.freeBytes;
+    const likely = `automatic replication leaves ${purpose === "replica" ? "10 % or 500 GB" : "20 % or 1 TB"} free`;
     throw wouldGetFull(this.name, parent, likely);
   }
 

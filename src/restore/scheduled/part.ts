@@ -16,7 +16,7 @@ import { isUnitBusy } from "../../host/unit.ts";
 import type { Part, PartContext } from "../../parts/part.ts";
 import { backgroundStep, nodeObstacle, type ScheduledUnit } from "../../parts/runner.ts";
 import { NO_POINTS_TAG } from "../../pve/guests/snapshots.ts";
-import { disksWithAllPoints } from "../../space/list.ts";
+import { disksWithAllPoints } from "../../space/decide.ts";
 import type { Problem } from "../../state/problem.ts";
 import type { AttemptLog } from "../../state/records/attempts.ts";
 import { parseQueue, QUEUE_FILE } from "../../state/records/initial-syncs.ts";

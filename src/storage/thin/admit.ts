@@ -4,7 +4,7 @@ import { RoomError } from "../../cluster/storages/space.ts";
 import { UserError } from "../../errors.ts";
 import { clock } from "../../host/clock.ts";
 import { readThinStates, type ThinState, updateThinState } from "../../pve/replication/thin-state.ts";
-import { roomBefore } from "../../space/limits.ts";
+import { roomFor } from "../../space/decide.ts";
 import { dropUnsent } from "./follow.ts";
 import { originsOf } from "./history.ts";
 import { asPool } from "./holdings.ts";
@@ -129,7 +129,7 @@ function moreThanFitted({ target: { store } }: Pair, needs: readonly { dataset: 
   const total = bytesOf(needs) || 1;
   return needs.map(({ dataset, bytes }) => {
     const pool = poolFor(store, dataset);
-    const room = pool ? roomBefore(asPool(pool), "sync") : 0;
+    const room = pool ? roomFor(asPool(pool), "sync") : 0;
     return { dataset, bytes: Math.round(Math.max(bytes, (room * bytes) / total) * 1.25) };
   });
 }

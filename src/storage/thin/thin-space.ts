@@ -15,10 +15,11 @@ import {
   decideSpace,
   heedsThreshold,
   type Pool,
+  roomFor,
   type Shortage,
   shortageOf,
 } from "../../space/decide.ts";
-import { percentOf, roomBefore } from "../../space/limits.ts";
+import { percentOf } from "../../space/limits.ts";
 import { THIN_POOLS_STATE } from "../../state/records/thin-pools.ts";
 import { findLv, type Lv, listThin, lvPath, type ThinPool } from "../../storage-tools/lvm/list.ts";
 import { THRESHOLD_SETTING, type Threshold, thresholdAdvice } from "../../storage-tools/lvm/thresholds.ts";
@@ -207,7 +208,7 @@ function problemOf(pool: ThinPool, { bytes = 0 }: Claim, shortage: Shortage | un
 export function freeIn({ pools }: Pick<ThinNode, "pools">, { id }: Section, purpose: "move" | "replica") {
   const pool = pools.get(THIN_PREFIX + id);
   if (pool?.dataPercent === undefined) return undefined;
-  return Math.max(0, roomBefore(asPool(pool), purpose === "move" ? "alert" : "sync"));
+  return Math.max(0, roomFor(asPool(pool), purpose));
 }
 
 /** Throws E_COPY_STORAGE if the node has no storage for this volume. */

@@ -127,7 +127,13 @@ async function perform(
     case "snapshot":
       // The pool may have filled up since this was planned.
       if (sync.isAutomatic)
-        assertSourceRoom(source.name, facts.onSource, snapshotNeeds(facts.onSource, action.disks), [], "low");
+        assertSourceRoom(
+          source.name,
+          facts.onSource,
+          snapshotNeeds(facts.onSource, action.disks),
+          [],
+          "replica",
+        );
       assertCapacity(source.name, facts.onSource, snapshotNeeds(facts.onSource, action.disks));
       for (const disk of action.disks) await takeSnapshot(facts, disk);
       return;

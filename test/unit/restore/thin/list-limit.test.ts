@@ -5,7 +5,7 @@ import { readFileSync } from "node:fs";
 import { join } from "node:path";
 import { projectDir } from "../../../../lab/paths.ts";
 import { changeSettings } from "../../../../src/settings/change.ts";
-import { disksWithAllPoints } from "../../../../src/space/list.ts";
+import { disksWithAllPoints } from "../../../../src/space/decide.ts";
 import { RESTORE_POINTS } from "../../../../src/state/settings/keys.ts";
 import { livedInPair } from "../../../sim/churn.ts";
 import { type Simulator, simulate } from "../../../sim/simulator.ts";

@@ -63,6 +63,21 @@ test("storages of one pool share its free space, and a margin stays free", () =>
   expect(need("p/a/v", "p/b/v")).toThrow("p/a on pve2 has 100 GB free, but 103 GB is needed");
 });
 
+test("the margin is a share of the whole pool, as it is for the upkeep, unless the storage has a quota", () => {
+  const pool = dataset({}, { used: 960e9, available: 40e9 });
+  const need = (available: number) => () =>
+    assertCapacity(
+      "pve2",
+      new Map([
+        ["p", pool],
+        ["p/a", dataset({}, { used: 0, available })],
+      ]),
+      [{ dataset: "p/a/v", bytes: 10e9 }],
+    );
+  expect(need(40e9)).toThrow("p/a on pve2 has 40 GB free, but 60 GB is needed");
+  expect(need(20e9)).not.toThrow();
+});
+
 test.each([
   [255, "Connection timed out", "E_MEMBER_UNREACHED"],
   [1, "cannot open 'p': pool I/O is currently suspended", "E_COPY_FAILED"],
