@@ -33,9 +33,14 @@ export interface GuestProtection {
   readonly assessment: Assessment;
 }
 
+/** A template never starts, and the clone of a test is not worth a failover. */
+export function getsVerdict(guest: GuestSetup): boolean {
+  return !isSet(guest, "template") && !isScheduledVmid(guest.id) && !isClone(guest);
+}
+
 /**
  * Plans the failover of each node in turn, so that its guests compete for memory as they would then. `nodes` are all
- * nodes, including those that did not answer. Templates are left out, because they never start.
+ * nodes, including those that did not answer.
  * With `lost`, these nodes fail together instead, and only their guests are returned.
  */
 export function assessProtection(
@@ -44,9 +49,7 @@ export function assessProtection(
   nodes: readonly NodeFacts[],
   options: Pick<AssessOptions, "backups" | "lost" | "lostSite"> = {},
 ): GuestProtection[] {
-  const startable = guests.filter(
-    (guest) => !isSet(guest, "template") && !isScheduledVmid(guest.id) && !isClone(guest),
-  );
+  const startable = guests.filter(getsVerdict);
   const homes = new Set(startable.map(({ home }) => home));
   const outages = options.lost ? [options.lost] : [...homes].map((home) => new Set([home]));
   const all = outages.flatMap((lost) => {
@@ -84,8 +87,7 @@ export function formatVerdict(assessment: Assessment, nowMs: number): string {
   const { node, source, obstacles, adjustments, unknowns } = assessment;
   const verdict = verdictOf(assessment);
   if (verdict === "unprotected") return "NOT PROTECTED";
-  if (verdict === "blocked")
-    return `CANNOT START: ${[...new Set(obstacles.map(({ why }) => why))].join("; ")}`;
+  if (verdict === "blocked") return `CANNOT START: ${formatProblems(obstacles)}`;
   if (source.kind === "none") return `unknown: ${unknowns.join("; ")}`;
   const outcome =
     source.kind === "backup"
@@ -132,6 +134,11 @@ export function itemsOf(
   if (source.kind !== "none") return adjustments.flatMap(({ items = [] }) => items);
   if (!plan || stepOf(plan) === "none") return undefined;
   return leftOutDisks(plan).map(({ volume }) => volumeItem(cluster, guest, volume));
+}
+
+/** The reasons of these problems, each once. */
+export function formatProblems(problems: readonly Problem[]): string {
+  return [...new Set(problems.map(({ why }) => why))].join("; ");
 }
 
 /** The fixes of these problems, each once. */

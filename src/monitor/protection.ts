@@ -1,10 +1,11 @@
 /** The monitor's verdict on each guest. Its facts are read seldom, so it is computed only when they have been read again. */
 
-import { failoversOf, type InspectedCluster } from "../cluster/inspection/inspected.ts";
+import type { InspectedCluster } from "../cluster/inspection/inspected.ts";
 import { inspectedSites } from "../cluster/inspection/sites.ts";
 import { activityFindings, withoutExplained } from "../health/activities.ts";
 import { backupFindings } from "../health/checks/backups.ts";
 import { guestFindings } from "../health/checks/guests.ts";
+import { adviceIn } from "../health/figures/advice.ts";
 import { heartbeatFindings } from "../health/figures/finding.ts";
 import type { Finding } from "../health/finding.ts";
 import {
@@ -12,15 +13,12 @@ import {
   fixesOf,
   formatVerdict,
   type GuestProtection,
-  reachView,
 } from "../health/guest-protection.ts";
 import { lostDiskFindings } from "../health/lost-disks.ts";
 import { ifSitesAreLost } from "../health/site-loss.ts";
 import type { KnownGuests } from "../health/situation/guests.ts";
-import { missingNodes } from "../health/situation/missing.ts";
 import { verdictOf } from "../placement/assessment.ts";
 import { parseNodeFacts } from "../placement/node-facts.ts";
-import { isOpen } from "../state/records/failovers.ts";
 import { knownBackups } from "../versions/known-backups.ts";
 import { configsOf } from "./network.ts";
 import type { Report } from "./peers.ts";
@@ -86,10 +84,7 @@ export function watchProtection(): (facts: InspectedCluster, reports: Reports, n
         .filter(({ name, here }) => times.has(name) && (here || one.members.includes(name)))
         .every(({ name }) => seen.get(keyOf(one))?.get(name) !== times.get(name)),
     );
-    const failovers = failoversOf(facts.members);
-    // The fixes need the guest's node and its target, and would be chosen without the node that is missing.
-    const { unreachable, disconnected } = missingNodes(facts);
-    const canFix = unreachable.length + disconnected.length === 0;
+    const advice = adviceIn(facts);
     const rows = () =>
       assessed.withBackups.map(({ guest, assessment }) => ({
         guest: guest.id,
@@ -98,12 +93,8 @@ export function watchProtection(): (facts: InspectedCluster, reports: Reports, n
         verdict: verdictOf(assessment),
         source: assessment.source.kind,
         text: formatVerdict(assessment, nowMs) + siteNoteOf({ guest, assessment }, assessed, nowMs),
-        // A job that a failover has paused must not be enabled, because it would overwrite unreplicated changes.
-        fixes:
-          !canFix || failovers.some((one) => one.guest === guest.id && isOpen(one))
-            ? []
-            : fixesOf(assessment),
-        reach: withFixesIf(canFix, reachView(assessment)),
+        fixes: advice.fixes(guest.id, fixesOf(assessment)),
+        reach: advice.reach(assessment),
       }));
     return {
       findings,
@@ -114,10 +105,6 @@ export function watchProtection(): (facts: InspectedCluster, reports: Reports, n
       },
     };
   };
-}
-
-function withFixesIf(canFix: boolean, reach: ReturnType<typeof reachView>): ReturnType<typeof reachView> {
-  return reach && !canFix ? { ...reach, fixes: [] } : reach;
 }
 
 function assess(facts: InspectedCluster, reports: Reports, nowMs: number): Assessed | undefined {

@@ -28,8 +28,7 @@ import { checkVolumes } from "./checks/volumes.ts";
 import { withItems } from "./left-out.ts";
 import { memoryNeedOf } from "./memory.ts";
 import type { NodeFacts } from "./node-facts.ts";
-import { failsOverOnlyByName } from "./routers.ts";
-import { failsOverUnasked } from "./selection.ts";
+import { failsOverUnasked, whyOnlyByName } from "./selection.ts";
 
 export function assessGuest(
   cluster: ClusterFacts,
@@ -194,9 +193,8 @@ export function placeGuests(
   const left: Left[] = [];
   const servers = cluster.storages.flatMap((storage) => servingGuests(backingOf(cluster, storage)));
   const restarted = new Map(options.restarted);
-  const startsUnnamed = (guest: GuestSetup) =>
-    failsOverUnasked(cluster, guest) && !failsOverOnlyByName(cluster, guest);
-  const first = (guest: GuestSetup) => (startsUnnamed(guest) ? 1 + Number(servers.includes(guest.id)) : 0);
+  const first = (guest: GuestSetup) =>
+    whyOnlyByName(cluster, guest) ? 0 : 1 + Number(servers.includes(guest.id));
   const free = ({ hardware }: NodeFacts) => hardware?.freeBytes ?? 0;
   for (const guest of guests.toSorted((a, b) => first(b) - first(a) || byBootOrder(a, b))) {
     const [best, ...others] = assessOnNodes(

@@ -2,6 +2,7 @@
 
 import type { ClusterFacts } from "../cluster/guests/cluster-facts.ts";
 import { type GuestSetup, isMeantToRun } from "../pve/guests/guest.ts";
+import { failsOverOnlyByName } from "./routers.ts";
 
 type Facts = Pick<ClusterFacts, "guestPower">;
 
@@ -18,4 +19,14 @@ function wasRunning({ guestPower }: Facts, { id }: Pick<GuestSetup, "id">): bool
 /** Whether a guest that a failover leaves out may have been running nevertheless. */
 export function mayHaveRun(facts: Facts, guest: GuestSetup): boolean {
   return guest.ha === undefined && wasRunning(facts, guest) === undefined;
+}
+
+/** Why a failover starts the guest only if the owner names it, or undefined if it needs no name. */
+export function whyOnlyByName(
+  facts: Facts & Pick<ClusterFacts, "needed" | "settings">,
+  guest: GuestSetup,
+): "router" | "off" | "unrecorded" | undefined {
+  if (failsOverOnlyByName(facts, guest)) return "router";
+  if (failsOverUnasked(facts, guest)) return undefined;
+  return mayHaveRun(facts, guest) ? "unrecorded" : "off";
 }

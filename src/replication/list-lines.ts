@@ -10,6 +10,7 @@ import {
   survives,
   verdictLines,
 } from "../health/index.ts";
+import { awaitedSync } from "../state/records/initial-syncs.ts";
 import { historyCell, historyNotes } from "./history.ts";
 import type { GuestRow } from "./list.ts";
 
@@ -72,31 +73,32 @@ function tableRows(row: GuestRow, nowMs: number, fate: GuestFate | undefined) {
   });
 }
 
-function verdictOf({ protection, firstCopies }: GuestRow): string {
+function verdictOf({ guest, protection, firstCopies }: GuestRow): string {
   if (!protection) return "-";
-  return protection.verdict === "unprotected" && firstCopies.length > 0
+  return protection.verdict === "unprotected" && awaitedSync(firstCopies, guest)?.fix === null
     ? "NOT PROTECTED YET"
     : protection.text;
 }
 
 /** The loss of the guest's site is mentioned only if it ends differently from that of its node. */
 function siteNotes(
-  { protection, answered, firstCopies, replicas }: GuestRow,
+  { guest, protection, answered, firstCopies, replicas }: GuestRow,
   fate: GuestFate | undefined,
 ): string[] {
   if (!fate || fate.text === protection?.text) return [];
   // A job that a failover has paused must not be enabled, because it would overwrite unreplicated changes.
-  const isWaiting = firstCopies.length > 0 || replicas.some(({ paused }) => paused);
+  const isWaiting = awaitedSync(firstCopies, guest) || replicas.some(({ paused }) => paused);
   const isFixable = answered && fate.verdict !== "unknown" && !isWaiting;
   const fixes = new Set(isFixable ? fate.obstacles.map(({ fix }) => fix) : []);
   return [`if its site fails: ${fate.text}${fixes.size > 0 ? `. Fix: ${[...fixes].join("; ")}` : ""}`];
 }
 
 function notesOf(
-  { protection, replicas, firstCopies: syncs, backup, history }: GuestRow,
+  { guest, protection, replicas, firstCopies: syncs, backup, history }: GuestRow,
   nowMs: number,
 ): string[] {
-  const lacks = protection?.verdict === "unprotected" && syncs.length === 0 ? protection.obstacles : [];
+  const lacks =
+    protection?.verdict === "unprotected" && !awaitedSync(syncs, guest) ? protection.obstacles : [];
   const reasons = [
     // The row itself shows that the guest has no replica.
     ...lacks.filter(({ code }) => code !== "no-replica"),
@@ -158,7 +160,8 @@ function reachNotes(rows: readonly GuestRow[]): string[] {
 function fixes(rows: readonly GuestRow[]): string[] {
   const all = rows.flatMap(({ guest, answered, protection, replicas, firstCopies: syncs }) => {
     const isPaused = replicas.some(({ place, paused }) => paused && place === protection?.node);
-    const isWaiting = protection?.source === "none" && (syncs.length > 0 || protection.verdict === "unknown");
+    const isWaiting =
+      protection?.source === "none" && (awaitedSync(syncs, guest) || protection.verdict === "unknown");
     const problems =
       protection && answered && !isWaiting && !isPaused
         ? [...protection.obstacles, ...protection.adjustments.filter(({ risky }) => risky)]

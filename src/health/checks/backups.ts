@@ -24,7 +24,7 @@ import {
 } from "../../state/records/backup-copies.ts";
 import { BACKUP_COPIES } from "../../state/settings/keys.ts";
 import type { Finding } from "../finding.ts";
-import { fixesOf, type GuestProtection } from "../guest-protection.ts";
+import { fixesOf, formatProblems, type GuestProtection } from "../guest-protection.ts";
 import { type GuestFacts, ifSitesAreLost } from "../site-loss.ts";
 import { isWaitingFor } from "./data.ts";
 import { weightOf } from "./guests.ts";
@@ -170,7 +170,7 @@ function rareFix({ guest, schedule }: BackupCopy): string {
 function cannotStart({ guest, assessment }: Promised): Finding[] {
   const { source, obstacles, node } = assessment;
   if (source.kind !== "backup" || obstacles.length === 0) return [];
-  const reasons = [...new Set(obstacles.map(({ why }) => why))].join("; ");
+  const reasons = formatProblems(obstacles);
   return [
     {
       id: "guest-cannot-start",

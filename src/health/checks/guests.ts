@@ -9,10 +9,11 @@ import type { NodeFacts } from "../../placement/node-facts.ts";
 import { type GuestSetup, haServiceId } from "../../pve/guests/guest.ts";
 import { jobsOf, type ReplicationJob } from "../../pve/replication/jobs.ts";
 import { isOpen } from "../../state/records/failovers.ts";
+import { awaitedSync } from "../../state/records/initial-syncs.ts";
 import { hasListedReplicas } from "../../storage/probed.ts";
 import { propertiesOf } from "../../storage/properties.ts";
 import type { Finding } from "../finding.ts";
-import { fixesOf, type GuestProtection, problemsOf } from "../guest-protection.ts";
+import { fixesOf, formatProblems, type GuestProtection, problemsOf } from "../guest-protection.ts";
 import { runAdvice } from "./data.ts";
 
 const DAY_MS = 86_400_000;
@@ -37,20 +38,22 @@ export function guestFindings(
     const jobs = jobsByGuest.get(id) ?? [];
     const targets = jobs.flatMap(({ target, isBeingRemoved }) => (isBeingRemoved ? [] : target));
     const owner = members.find(({ name }) => name === home);
-    const isSyncing = owner?.initialSyncs?.some((sync) => sync.guest === id);
+    const syncs = owner?.initialSyncs ?? [];
+    // Even a cancelled sync keeps its job paused, and only its service may enable that.
+    const isPausedBySync = syncs.some((sync) => sync.guest === id);
     const isUntried = targets.every((target) =>
       owner?.untriedJobs?.some((job) => job.guest === id && job.target === target),
     );
     const there = nodes.find(({ name }) => name === node);
     if (targets.length === 0 || !there?.hardware) return [];
     // A guest whose first replica is still on its way has not lost anything.
-    if (source.kind === "none" && (isSyncing || isUntried)) return [];
+    if (source.kind === "none" && (awaitedSync(syncs, id) || isUntried)) return [];
     // Its job must stay paused until the unreplicated changes on that node are saved, which is a finding of its own.
     if (failovers.some((one) => one.guest === id && one.fromNode === node)) return [];
 
     const about = { guest: id, members: [home, ...targets], fix: fixesOf(assessment).join(". Also: ") };
     const problems = source.kind === "none" && !hasListedReplicas(there, guest) ? [] : problemsOf(assessment);
-    const reasons = [...new Set(problems.map(({ why }) => why))].join("; ");
+    const reasons = formatProblems(problems);
     const blockers = obstacles.filter((one) => problems.includes(one));
     // One finding about the pool stands for all of its guests.
     const isPoolReported = members.some(
@@ -61,7 +64,7 @@ export function guestFindings(
     const job = jobs.find(({ target }) => target === node);
     // The replica keeps ageing whatever else is wrong, and the other finding may be mere advice.
     const disabled =
-      source.kind === "replica" && job && !isSyncing && !jobs.some(({ isEnabled }) => isEnabled)
+      source.kind === "replica" && job && !isPausedBySync && !jobs.some(({ isEnabled }) => isEnabled)
         ? [{ ...about, ...disabledJobFinding(members, guest, job, source.syncedMs) }]
         : [];
     if (blockers.length > 0 && blockers.every(({ why }) => isAboutPool(why))) return disabled;

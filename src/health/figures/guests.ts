@@ -14,21 +14,22 @@ import {
 } from "../../placement/assessment.ts";
 import { replicaNodes } from "../../placement/checks/unreplicated.ts";
 import { formatItem, volumeItem } from "../../placement/left-out.ts";
-import { failsOverUnasked, mayHaveRun } from "../../placement/selection.ts";
+import { whyOnlyByName } from "../../placement/selection.ts";
 import type { GuestSetup } from "../../pve/guests/guest.ts";
 import { isRecentBackup } from "../../replica-plan/backup-age.ts";
 import { leftOutDisks, stepOf } from "../../replica-plan/plan.ts";
 import { whyOf } from "../../replica-plan/wording.ts";
-import { isOpen } from "../../state/records/failovers.ts";
+import { awaitedSync } from "../../state/records/initial-syncs.ts";
 import type { Ticket } from "../../state/records/tickets.ts";
 import { knownPoints } from "../../versions/known-points.ts";
 import { isCopyLate } from "../checks/backups.ts";
 import { strandedGuests } from "../checks/holds.ts";
-import { fixesOf, reachView, survives } from "../guest-protection.ts";
+import { fixesOf, formatProblems, survives } from "../guest-protection.ts";
 import type { KnownGuests } from "../situation/guests.ts";
 import { missingNodes, namesOf } from "../situation/missing.ts";
 import type { LocatedGuest } from "../situation/schema.ts";
 import { lastTests } from "../test-failovers.ts";
+import { adviceIn } from "./advice.ts";
 import type { FigureLevel, GuestFigures } from "./schema.ts";
 import type { GuestState } from "./states.ts";
 
@@ -65,14 +66,11 @@ export function guestFiguresOf(facts: InspectedCluster, known: KnownGuests, nowM
   const missing = missingNodes(facts);
   const [unreachable, away] = [namesOf(missing.unreachable), namesOf(missing.away)];
   const offline = [...unreachable, ...away, ...namesOf(missing.disconnected)];
-  // A fix needs the guest's node and its target, and would have been chosen without the node that is missing.
-  const canFix = missing.unreachable.length + missing.disconnected.length === 0;
+  const advice = adviceIn(facts);
   return (located: Omit<LocatedGuest, "failedOverFrom">, prospect: Prospect | undefined): GuestFigures => {
     const { guest: id, name, node, running } = located;
     const own = reportsOn(facts, known, id, node);
     const test = tests.get(id);
-    // A job that a failover has paused must not be enabled, because it would overwrite unreplicated changes.
-    const isPaused = records.some((one) => one.guest === id && isOpen(one));
     const judged: Judgement = prospect
       ? judge({
           ...prospect,
@@ -82,7 +80,7 @@ export function guestFiguresOf(facts: InspectedCluster, known: KnownGuests, nowM
           away,
           unreachable,
           test,
-          isPaused,
+          isPaused: advice.isPaused(id),
           readMs: known.readMs,
           nowMs,
         })
@@ -94,7 +92,6 @@ export function guestFiguresOf(facts: InspectedCluster, known: KnownGuests, nowM
     const dataMs = Math.max(syncedMs, (assessment && dataTimeOf(assessment.source)) ?? 0);
     const replica = source === "replica" && target ? { node: target, syncedMs: dataMs } : undefined;
     const { points = [], unknownOn = [node] } = guest ? knownPoints(known, records, guest, replica) : {};
-    const reach = assessment && reachView(assessment);
     const [level, label] = STATES[judged.state];
     return {
       ...{ guest: id, name, node, running, state: judged.state, target, source },
@@ -106,8 +103,8 @@ export function guestFiguresOf(facts: InspectedCluster, known: KnownGuests, nowM
       leftOut: prospect ? leftOutOf(cluster, prospect, judged.state) : null,
       wouldStart:
         prospect !== undefined && STARTING.includes(judged.state) && startsUnasked(cluster, prospect),
-      reach: reach ? { ...reach, fixes: canFix ? reach.fixes : [] } : null,
-      fixes: canFix && !isPaused ? (judged.fixes ?? []) : [],
+      reach: (assessment && advice.reach(assessment)) ?? null,
+      fixes: advice.fixes(id, judged.fixes ?? []),
       lastTest: test
         ? { time: Math.floor(test.atMs / 1000), outcome: test.outcome, message: test.message }
         : null,
@@ -147,21 +144,7 @@ const STARTING: readonly GuestState[] = ["protected", "behind", "test-failed", "
 
 /** Whether a failover selects the guest by itself, and has no question about it. */
 function startsUnasked(cluster: ClusterFacts, { guest, assessment }: Prospect): boolean {
-  return (
-    whyOnlyByName(cluster, guest, assessment) === undefined && !assessment.adjustments.some(needsConsent)
-  );
-}
-
-function whyOnlyByName(
-  cluster: ClusterFacts,
-  guest: GuestSetup,
-  { onlyByName }: Assessment,
-): string | undefined {
-  if (onlyByName) return "a router fails over only if you name it";
-  if (failsOverUnasked(cluster, guest)) return undefined;
-  return mayHaveRun(cluster, guest)
-    ? `it does not start at boot, and ${guest.home} has yet to record whether it runs`
-    : `it was off when ${guest.home} last looked, and does not start at boot`;
+  return whyOnlyByName(cluster, guest) === undefined && !assessment.adjustments.some(needsConsent);
 }
 
 /** What the guest's node has last said about it. */
@@ -183,7 +166,7 @@ function reportsOn({ members }: InspectedCluster, { cluster }: KnownGuests, id: 
     ].find(({ guest }) => guest === id),
     stateTo: (target: string | null) =>
       home?.replication?.states.find((one) => isOwn(one) && one.target === target),
-    sync: home?.initialSyncs?.find((one) => isOwn(one) && !one.isCancelled),
+    sync: awaitedSync(home?.initialSyncs ?? [], id),
     untried: home?.untriedJobs?.find(isOwn),
     late: home?.lateCopies?.filter(isOwn) ?? [],
     tickets: home?.tickets?.filter(isOwn) ?? [],
@@ -210,7 +193,7 @@ function judge(one: Case): Judgement {
     (assessment.source.kind === "none" || hasOldBackup(one)) && !one.offline.includes(guest.home);
   const waiting = withOfflineTarget(one) ?? (mayArrive ? firstSync(one) : undefined);
   if (waiting) return waiting;
-  const detail = [...new Set(assessment.obstacles.map(({ why }) => why))].join("; ");
+  const detail = formatProblems(assessment.obstacles);
   const fixes = fixesOf(assessment);
   if (verdict === "unprotected") {
     const near = one.ofNode();
@@ -240,13 +223,17 @@ function judge(one: Case): Judgement {
     const when = lacking.every(({ isAwaited }) => isAwaited) ? " until its next sync" : "";
     return { state: "partial", detail: [without + when, ...remarks].join("; "), fixes };
   }
-  const unasked = whyOnlyByName(one.cluster, guest, assessment);
+  const unasked = whyOnlyByName(one.cluster, guest);
   if (!unasked) return { state: "protected", detail: remarks.join("; ") };
-  const isDoubtful = !assessment.onlyByName && mayHaveRun(one.cluster, guest);
+  const why = {
+    router: "a router fails over only if you name it",
+    unrecorded: `it does not start at boot, and ${guest.home} has yet to record whether it runs`,
+    off: `it was off when ${guest.home} last looked, and does not start at boot`,
+  }[unasked];
   return {
     state: "by-name",
-    detail: [unasked, ...remarks].join("; "),
-    ...(isDoubtful && { level: "advice" }),
+    detail: [why, ...remarks].join("; "),
+    ...(unasked === "unrecorded" && { level: "advice" }),
   };
 }
 

@@ -1,19 +1,16 @@
 /** Where each guest is, and what an outage means for it. */
 
-import { isScheduledVmid } from "../../activity/test-failovers.ts";
 import { formatAgo, formatOld, isFuture } from "../../ages.ts";
 import type { GuestConfigs } from "../../cluster/guests/guest-configs.ts";
 import { failbackNodeOf } from "../../cluster/guests/left-out.ts";
 import { failoversOf, type InspectedCluster } from "../../cluster/inspection/inspected.ts";
 import { counted, longTime } from "../../format.ts";
 import { dataTimeOf, formatAdjustments, verdictOf } from "../../placement/assessment.ts";
-import { failsOverUnasked, mayHaveRun } from "../../placement/selection.ts";
-import { isSet } from "../../pve/guests/config.ts";
+import { whyOnlyByName } from "../../placement/selection.ts";
 import { isMeantToRun } from "../../pve/guests/guest.ts";
 import { isRecoveredByHa } from "../../pve/ha/rules.ts";
 import { type FailoverRecord, isDisplaced } from "../../state/records/failovers.ts";
-import { isClone } from "../../versions/clone-config.ts";
-import { assessProtection, type GuestProtection } from "../guest-protection.ts";
+import { assessProtection, formatProblems, type GuestProtection, getsVerdict } from "../guest-protection.ts";
 import type { GuestFacts } from "../site-loss.ts";
 import type { AffectedGuest, LocatedGuest } from "./schema.ts";
 
@@ -49,7 +46,7 @@ export function locateGuests(
   const records = { adjustments, failovers: failoverRecords(facts) };
   const nodes = new Map(facts.members.map((member) => [member.name, member]));
   return guests
-    .filter((guest) => !isSet(guest, "template") && !isScheduledVmid(guest.id) && !isClone(guest))
+    .filter(getsVerdict)
     .map((guest) => {
       const origin = failbackNodeOf(records, guest);
       return {
@@ -115,17 +112,22 @@ export function strandedGuests(
   });
 }
 
+const ONLY_BY_NAME = {
+  router: "a router fails over only if you name it",
+  unrecorded: "it does not start at boot, so it fails over only if you name it",
+  off: "it was off, so it fails over only if you name it",
+} as const;
+
 type Prospect = Omit<AffectedGuest, keyof LocatedGuest>;
 
 function prospectOf({ guest, assessment }: GuestProtection, known: KnownGuests, loss: Loss): Prospect {
-  const { node, source, obstacles, adjustments, unknowns, onlyByName } = assessment;
+  const { node, source, obstacles, adjustments, unknowns } = assessment;
   const verdict = verdictOf(assessment);
   const nowhere = { target: null, recoveryPoint: null, data: "" };
-  if (source.kind === "none") {
-    if (unknowns.length > 0)
-      return { ...nowhere, state: "unknown", text: "unknown", remark: unknowns.join("; ") };
+  if (verdict === "unprotected")
     return { ...nowhere, state: "unprotected", text: "NOT PROTECTED", remark: "" };
-  }
+  if (source.kind === "none")
+    return { ...nowhere, state: "unknown", text: "unknown", remark: unknowns.join("; ") };
   const pointMs = dataTimeOf(source);
   const current = guest.disks.length > 0 ? "shared storage" : "";
   const data = {
@@ -133,17 +135,15 @@ function prospectOf({ guest, assessment }: GuestProtection, known: KnownGuests, 
     data: pointMs === undefined ? current : formatPoint(pointMs, source.kind === "backup", guest.home, loss),
   };
   if (verdict === "blocked") {
-    const remark = [...new Set(obstacles.map(({ why }) => why))].join("; ");
+    const remark = formatProblems(obstacles);
     return { ...data, state: "blocked", target: null, text: "CANNOT START", remark };
   }
   // HA starts a guest only as it is. The failover takes over any other.
   const isLeftToHa = loss.quorate && source.kind !== "backup" && adjustments.length === 0;
   if (isLeftToHa && isMeantToRun(guest) && isRecoveredByHa(known.cluster.ha, guest.id))
     return { ...data, state: "ha", target: node, text: "HA will recover it", remark: "" };
-  const skipped = onlyByName
-    ? "a router fails over only if you name it"
-    : !failsOverUnasked(known.cluster, guest) &&
-      `${mayHaveRun(known.cluster, guest) ? "it does not start at boot" : "it was off"}, so it fails over only if you name it`;
+  const unasked = whyOnlyByName(known.cluster, guest);
+  const skipped = unasked && ONLY_BY_NAME[unasked];
   return {
     ...data,
     state: skipped ? "skipped" : "startable",

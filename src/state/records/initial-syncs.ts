@@ -169,3 +169,8 @@ export async function isSending(home: Reader, id: string): Promise<boolean> {
       guest === id && !cancelled && (stage !== "queued" || sent.length > 0),
   );
 }
+
+/** The sync that is going to give the guest a replica. It has stalled if it has a `fix`. */
+export function awaitedSync(syncs: readonly SyncProgress[], id: string): SyncProgress | undefined {
+  return syncs.find(({ guest, isCancelled }) => guest === id && !isCancelled);
+}

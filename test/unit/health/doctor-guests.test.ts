@@ -5,9 +5,11 @@ import { listLines } from "../../../src/replication/list-lines.ts";
 import { ADJUSTMENTS_STATE } from "../../../src/state/records/adjustments.ts";
 import { decodeFailover } from "../../../src/state/records/failover-format.ts";
 import { isOpen } from "../../../src/state/records/failovers.ts";
+import { QUEUE_FILE } from "../../../src/state/records/initial-syncs.ts";
 import { JOBS } from "../../sim/programs/replication.ts";
 import { type Simulator, simulate } from "../../sim/simulator.ts";
 import { failing, failover, records } from "../failover/on-simulator.ts";
+import { replicate } from "../replication/simulated.ts";
 
 const CONFIG = "/etc/pve/nodes/pve1/qemu-server/100.conf";
 
@@ -62,6 +64,16 @@ test.each([
     expect(await findings(sim)).toMatchObject([{ id: "guest-cannot-start", level: "danger" }]);
   }),
 );
+
+test("an initial sync excuses a missing replica only until it is cancelled", () =>
+  withReplica(async (sim) => {
+    sim.node("pve2").volumes.clear();
+    await sim.run("pve1", replicate({ window: "03:00-03:01" }));
+    expect(await findings(sim)).toEqual([]);
+    const queue = sim.node("pve1").read(QUEUE_FILE) ?? "";
+    sim.node("pve1").write(QUEUE_FILE, queue.replace('"guest"', '"cancelled": "by the owner", "guest"'));
+    expect(await findings(sim)).toMatchObject([{ id: "guest-cannot-start", level: "danger" }]);
+  }));
 
 test("a device, a guest without a job, a new job, a template and a target that is down raise none", () =>
   withReplica(async (sim) => {

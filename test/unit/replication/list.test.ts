@@ -121,6 +121,23 @@ test("a guest in its initial sync is not protected yet, and needs no fix", () =>
   }));
 
 test.each([
+  ["has been cancelled", { isCancelled: true }, "Fix 100: tailmox replicate 100 pve2"],
+  ["has stalled", { fix: "tailmox check pve2" }, "Fix 100: tailmox check pve2"],
+] as const)("a guest whose initial sync %s is not protected, as in status", (_, change, fix) =>
+  simulate({ nodes: 2 }, async (sim) => {
+    await sim.addGuest("100");
+    await sim.run("pve1", replicate({ window: "03:00-03:01" }));
+    const rows = (await sim.run("pve1", listReplicas)).map((row) => ({
+      ...row,
+      firstCopies: row.firstCopies.map((sync) => ({ ...sync, ...change })),
+    }));
+    const text = listLines(rows, sim.clock.now()).join("\n");
+    expect(text).toMatch(/NOT PROTECTED\n +pve2: initial sync/);
+    expect(text).toContain(fix);
+  }),
+);
+
+test.each([
   ["0.3", "!! its backup is on vault, at the same site as pve1"],
   ["25", "old)\n\n"],
   [undefined, "!! it is not known whether its backup on vault is at another site"],
