@@ -40,6 +40,7 @@ export async function againstZfs(pair: Pair): Promise<void> {
       await machine.sh("zfs snapshot tank/disk@$1", pair.taken);
       const stream = outputOf({
         host: machine.host,
+        access: "read-only",
         argv: ["zfs", "send", "-Rp", ...base, `tank/disk@${pair.taken}`],
       });
       for await (const chunk of paced(stream, 20)) zfs += chunk.length;

@@ -27,7 +27,7 @@ import { ownSubnets } from "../setup/guest-network.ts";
 import { type KernelOutcome, offerKernel } from "../setup/kernel.ts";
 import { outageNotes } from "../setup/outage.ts";
 import { completeCluster, inspectStages, overviewLines, STAGES, type StageReport } from "../setup/setup.ts";
-import type { Setup } from "../setup/stage.ts";
+import { asDryRun, type Setup } from "../setup/stage.ts";
 import { laterTestLines } from "../setup/test-failover.ts";
 import { ownLoginServer } from "../tailnet/cli/login.ts";
 import { DEFAULT_TAG, readTailnet } from "../tailnet/cli/tailnet.ts";
@@ -173,13 +173,14 @@ async function setUp(flags: SetupFlags, secrets: Secrets, given: CommandContext)
     acceptRisk: RISKS.filter((risk) => flags.acceptRisk.includes(risk)),
   };
   let qdeviceHost: Promise<Host> | undefined;
-  const setup: Setup = {
+  const applying: Setup = {
     cluster,
     guide,
     tailnet,
     ui: context,
     options: {
       ...flags,
+      dryRun: false,
       // A script that leaves out the QDevice has decided about the votes.
       skip: !guide && flags.skip.includes("qdevice") ? [...flags.skip, "primary-site"] : flags.skip,
       webhooks: secrets.webhooks,
@@ -197,6 +198,8 @@ async function setUp(flags: SetupFlags, secrets: Secrets, given: CommandContext)
       return qdeviceHost;
     },
   };
+  // In a dry run this tailnet is behind the closed gate already, and shows how its policy would change.
+  const setup = flags.dryRun ? { ...asDryRun(applying), tailnet } : applying;
   const joined = await upHere(
     context,
     forUp,

@@ -61,12 +61,11 @@ export function openGate(journal: Journal, begin?: () => Promise<void>): Gate {
 }
 
 /** The gate of a dry run, which refuses every change. */
-export const closedGate: Gate = {
-  passed: 0,
-  async pass(host, change) {
-    throw internalError(
-      `a dry run was about to change ${host}: ${change.what}`,
-      "this is a bug in tailmox; the change was blocked",
-    );
-  },
-};
+export const closedGate: Gate = { passed: 0, pass: refuseChange };
+
+export async function refuseChange(host: string, { what }: Pick<Change, "what">): Promise<never> {
+  throw internalError(
+    `a dry run was about to change ${host}: ${what}`,
+    "this is a bug in tailmox; the change was blocked",
+  );
+}

@@ -15,7 +15,7 @@
 
 import { internalError, UserError } from "../errors.ts";
 import { isoNow } from "./clock.ts";
-import type { Change, Gate } from "./gate.ts";
+import { type Change, type Gate, refuseChange } from "./gate.ts";
 import { NodeQueue } from "./limit.ts";
 import { type Journal, redact } from "./log.ts";
 import { assertReading } from "./read-only.ts";
@@ -121,11 +121,17 @@ export interface Transport extends Writer {
   watch?(watch: Watch): Promise<string>;
 }
 
+/**
+ * What allows a program to stream. One change covers both ends of a stream, so the writer may be that of another host.
+ * "read-only" allows only the commands in src/host/read-only.ts.
+ */
+export type StreamAccess = Writer | "read-only";
+
 /** A host as features see it. Every change goes through `change`. */
 export interface Host extends Reader {
   change<T>(change: Change<T>, apply: (writer: Writer) => Promise<T>): Promise<T>;
-  /** Starts a program for streaming. A caller that changes something with it does so inside `change`. */
-  spawn(argv: Argv, signal?: AbortSignal): StreamingProcess;
+  /** Starts a program for streaming. */
+  spawn(access: StreamAccess, argv: Argv, signal?: AbortSignal): StreamingProcess;
   /** Waits for a change on this machine, and returns the version of the files. Throws E_PVE_DOWN if /etc/pve hangs. */
   watch(watch: Watch): Promise<string>;
   /** Another host over SSH, behind the same gate and in the same journal. It connects with its first command. */
@@ -180,13 +186,27 @@ export function openHost(
   return {
     ...reader,
     change: (change, apply) => gate.pass(transport.name, change, () => apply(writer)),
-    spawn: (argv, signal) => transport.spawn?.(argv, signal) ?? unsupported(transport.name, "stream"),
+    spawn(access, argv, signal) {
+      if (access === "read-only") assertReading(argv);
+      return transport.spawn?.(argv, signal) ?? unsupported(transport.name, "stream");
+    },
     watch: (watch) => transport.watch?.(watch) ?? unsupported(transport.name, "watch files"),
     ssh: (login) => other(connections?.ssh(login) ?? unsupported(transport.name, "open SSH connections")),
     tryTcp: (address, port, timeoutMs) =>
       connections?.tryTcp(address, port, timeoutMs) ?? unsupported(transport.name, "open TCP connections"),
     other,
     beyond: (reach) => other(reach(transport)),
+  };
+}
+
+/** The same host behind a closed gate, together with every host that is reached from it. */
+export function withClosedGate(host: Host): Host {
+  return {
+    ...host,
+    change: (change) => refuseChange(host.name, change),
+    ssh: (login) => withClosedGate(host.ssh(login)),
+    other: (transport) => withClosedGate(host.other(transport)),
+    beyond: (reach) => withClosedGate(host.beyond(reach)),
   };
 }
 

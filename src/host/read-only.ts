@@ -137,7 +137,7 @@ const READING: (readonly string[])[] = [
   ["zfs", "get"],
   ["zfs", "holds", "-H"],
   ["zfs", "list"],
-  ["zfs", "send", "-nP"],
+  ["zfs", "send"],
   ["zpool", "list"],
   ["zpool", "wait"],
   [PROGRAM, "--version"],

@@ -105,7 +105,7 @@ function writeStep(
       for (const stream of streams) {
         const folder = folderOf(mountPoint, sync, stream);
         await here.change({ what: `write ${folder}`, undo: `rm -r ${folder}` }, async (writer) => {
-          await writeParts(writer, folder, paced(stream.read(), undefined, written));
+          await writeParts(writer, folder, paced(stream.read(writer), undefined, written));
           const damaged = async (path: string) => {
             await writer.remove(path);
             return damage(path, "run the same command again, or use another disk");

@@ -5,7 +5,7 @@
 
 import type { Guide, Progress, ShownPlan, Ui } from "../host/ui.ts";
 import { forOwner, isWarning, paragraphsOf } from "./brief.ts";
-import type { Facts, Setup, Stage } from "./stage.ts";
+import { asDryRun, type Facts, type Setup, type Stage } from "./stage.ts";
 
 /** What the owner is shown of a stage. */
 export interface Preview {
@@ -26,9 +26,7 @@ export async function previewStage(stage: Stage, setup: Setup, facts: Facts): Pr
       lines.push(...losses.filter((line) => !risks.includes(line)));
     },
   };
-  const options = { ...setup.options, dryRun: true };
-  const tailnet = { ...setup.tailnet, allow: async () => false };
-  await stage.run({ ...setup, options, tailnet, guide: undefined, ui: { ...setup.ui, progress } }, facts);
+  await stage.run(asDryRun({ ...setup, ui: { ...setup.ui, progress } }), facts);
   return { steps, lines };
 }
 

@@ -1,11 +1,12 @@
 /** What the stages of `tailmox setup` have in common. A stage only strings together the steps of other features. */
 
-import type { Cluster } from "../cluster/cluster.ts";
+import { type Cluster, openCluster } from "../cluster/cluster.ts";
 import { readClusterFacts } from "../cluster/guests/cluster-facts.ts";
 import type { Sites } from "../cluster/sites/sites.ts";
 import type { UserError } from "../errors.ts";
 import { clock } from "../host/clock.ts";
-import type { Host } from "../host/host.ts";
+import { refuseChange } from "../host/gate.ts";
+import { type Host, withClosedGate } from "../host/host.ts";
 import type { Consent, Guide, Ui } from "../host/ui.ts";
 import { failsOverUnasked } from "../placement/selection.ts";
 import type { GuestSetup } from "../pve/guests/guest.ts";
@@ -50,7 +51,12 @@ export interface StageState {
   readonly endsByItself?: true;
 }
 
+declare const closed: unique symbol;
+/** Only `asDryRun` makes this value, so a stage cannot be told to merely plan while its gate is open. */
+type DryRun = true & { readonly [closed]: true };
+
 export interface SetupOptions extends Consent {
+  readonly dryRun: false | DryRun;
   readonly skip: readonly string[];
   /** The SSH destination of the QDevice host. */
   readonly qdevice: string | undefined;
@@ -82,6 +88,20 @@ export interface Setup {
   fail(error: UserError): void;
   /** Logs in to a host outside the cluster. */
   reach(destination: string): Promise<Host>;
+}
+
+/** Returns a setup whose stages stop after their plan, and can change neither a host nor the tailnet. */
+export function asDryRun(setup: Setup): Setup {
+  const { cluster, options, tailnet } = setup;
+  const createKey = () => refuseChange("the tailnet", { what: "create an auth key" });
+  return {
+    ...setup,
+    options: { ...options, dryRun: true as DryRun },
+    guide: undefined,
+    cluster: openCluster(withClosedGate(cluster.here)),
+    reach: async (destination) => withClosedGate(await setup.reach(destination)),
+    tailnet: { ...tailnet, allow: async () => false, keysFor: (tag) => tailnet.keysFor(tag) && createKey },
+  };
 }
 
 /** The tailnet's administration, through its API or through the owner's hands. */

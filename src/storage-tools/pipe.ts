@@ -1,10 +1,11 @@
 import { clock } from "../host/clock.ts";
-import type { Argv, Host, StreamingProcess } from "../host/host.ts";
+import type { Argv, Host, StreamAccess, StreamingProcess } from "../host/host.ts";
 import { storageFailure } from "./command.ts";
 
 /** A program at one end of a stream. */
 interface End {
   readonly host: Host;
+  readonly access: StreamAccess;
   readonly argv: Argv;
   readonly signal?: AbortSignal | undefined;
   /** Makes the error for a program that is not `zfs`. */
@@ -13,7 +14,7 @@ interface End {
 
 /** Yields what a program prints, no faster than it is consumed. Throws if the program or its input fails. */
 export async function* outputOf(end: End, input?: AsyncIterable<Uint8Array>): AsyncGenerator<Uint8Array> {
-  const child = end.host.spawn(end.argv, end.signal);
+  const child = start(end);
   const written = input && writeAll(child, input);
   const settled = written?.catch(() => undefined);
   try {
@@ -27,6 +28,10 @@ export async function* outputOf(end: End, input?: AsyncIterable<Uint8Array>): As
   }
 }
 
+function start({ host, access, argv, signal }: End): StreamingProcess {
+  return host.spawn(access, argv, signal);
+}
+
 async function writeAll(child: StreamingProcess, input: AsyncIterable<Uint8Array>): Promise<void> {
   try {
     for await (const chunk of input) if (!(await child.write(chunk))) break;
@@ -37,7 +42,7 @@ async function writeAll(child: StreamingProcess, input: AsyncIterable<Uint8Array
 
 /** Gives a program its input, and waits for it to end. Throws if the input or the program fails. */
 export async function feed(end: End, input: AsyncIterable<Uint8Array>): Promise<void> {
-  const child = end.host.spawn(end.argv, end.signal);
+  const child = start(end);
   try {
     await writeAll(child, input);
   } finally {
@@ -56,10 +61,7 @@ export async function converse(
   onReply: () => void,
 ): Promise<void> {
   const [first, second] = ends;
-  const [one, other] = [
-    first.host.spawn(first.argv, first.signal),
-    second.host.spawn(second.argv, second.signal),
-  ];
+  const [one, other] = [start(first), start(second)];
   try {
     await Promise.all([
       writeAll(other, forward(one.output)),

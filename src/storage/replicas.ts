@@ -3,7 +3,7 @@
 import type { Cluster } from "../cluster/cluster.ts";
 import { assertNotMoved, readEntries } from "../cluster/sites/moved.ts";
 import type { SpaceNeed } from "../cluster/storages/space.ts";
-import type { Host } from "../host/host.ts";
+import type { Host, Writer } from "../host/host.ts";
 import type { Step } from "../host/step.ts";
 import type { PveNode } from "../pve/nodes.ts";
 import type { JobKind, ReplicaId, ReplicationJob } from "../pve/replication/jobs.ts";
@@ -62,7 +62,8 @@ export interface Replica extends ReplicaFacts {
 export interface SeedStream {
   readonly guid: string;
   readonly bytes: number;
-  read(): AsyncIterable<Uint8Array>;
+  /** It takes a writer, because reading a thin volume activates it. */
+  read(writer: Writer): AsyncIterable<Uint8Array>;
   write(input: AsyncIterable<Uint8Array>): Promise<void>;
 }
 

@@ -5,14 +5,16 @@ import REPACK from "./repack.sh" with { type: "text" };
 
 /**
  * Packs the tailmox that is installed on a host into a Debian package again, because neither apt nor install.sh keeps
- * the original. It changes nothing. Throws E_UPGRADE.
+ * the original. Throws E_UPGRADE.
  */
 export async function repack(host: Host): Promise<Uint8Array> {
-  // The package is too large for the output of `run`.
-  const packing = host.spawn(["sh", "-c", REPACK], AbortSignal.timeout(600_000));
-  await packing.closeInput();
-  const chunks = await Array.fromAsync(packing.output);
-  const { exitCode, stderr } = await packing.ended;
+  const change = { what: "pack tailmox in a temporary directory", undo: "not needed" };
+  const { chunks, exitCode, stderr } = await host.change(change, async (writer) => {
+    // The package is too large for the output of `run`.
+    const packing = host.spawn(writer, ["sh", "-c", REPACK], AbortSignal.timeout(600_000));
+    await packing.closeInput();
+    return { chunks: await Array.fromAsync(packing.output), ...(await packing.ended) };
+  });
   if (exitCode === 0) return Buffer.concat(chunks);
   throw new UserError(
     "E_UPGRADE",

@@ -5,7 +5,7 @@
  */
 
 import { UserError } from "../../errors.ts";
-import type { Argv, Host } from "../../host/host.ts";
+import type { Argv, Host, Writer } from "../../host/host.ts";
 import type { RunResult } from "../../host/run.ts";
 import { feed, outputOf } from "../pipe.ts";
 import { findLv, type Lv, type LvName, listThin, lvPath, type ThinListing } from "./list.ts";
@@ -139,23 +139,33 @@ function stream(transfer: Transfer, on: string, offset: number): Promise<void> {
   const [copy, at] = [lvPath({ vg: pool.vg, name }), String(offset)];
   const old = on === base?.identity ? [lvPath({ vg: source.vg, name: base.onSource })] : [];
   const what = `copy ${lvPath(source)} of ${from.name} to ${copy}`;
-  return to.change({ what, undo: `lvremove ${copy}` }, () => {
-    const sums = on === UNKNOWN ? outputOf(end(to, ["sums", copy, at], signal)) : undefined;
-    const sent = outputOf(end(from, ["send", lvPath(source), source.identity, at, on, ...old], signal), sums);
-    return feed(end(to, ["receive", copy, String(limitPercent)], signal), through(transfer.input ?? sent));
+  return to.change({ what, undo: `lvremove ${copy}` }, (writer) => {
+    const sums = on === UNKNOWN ? outputOf(end(to, writer, ["sums", copy, at], signal)) : undefined;
+    const sent = outputOf(
+      end(from, writer, ["send", lvPath(source), source.identity, at, on, ...old], signal),
+      sums,
+    );
+    return feed(
+      end(to, writer, ["receive", copy, String(limitPercent)], signal),
+      through(transfer.input ?? sent),
+    );
   });
 }
 
 /** The stream of an initial sync, for a seed disk. */
-export function wholeStream(host: Host, source: Transfer["source"]): AsyncIterable<Uint8Array> {
-  return outputOf(end(host, ["send", lvPath(source), source.identity, "0", EMPTY], undefined));
+export function wholeStream(
+  host: Host,
+  writer: Writer,
+  source: Transfer["source"],
+): AsyncIterable<Uint8Array> {
+  return outputOf(end(host, writer, ["send", lvPath(source), source.identity, "0", EMPTY], undefined));
 }
 
-function end(host: Host, args: Argv, signal: AbortSignal | undefined) {
+function end(host: Host, access: Writer, args: Argv, signal: AbortSignal | undefined) {
   const argv: Argv = [...THIN_BLOCKS, ...args];
   const what = `${args[0] === "receive" ? "writing" : "reading"} ${args[1]}`;
   const failure = (result: Pick<RunResult, "exitCode" | "stderr">) => thinFailure(host.name, what, result);
-  return { host, argv, signal, failure };
+  return { host, access, argv, signal, failure };
 }
 
 /**
@@ -189,10 +199,12 @@ export async function neededBytes(host: Host, lv: LvName, base: LvName): Promise
 /** The same for a volume of another node, by checksums. It reads both in full. */
 export function unmatchedBytes(from: Host, lv: LvName, to: Host, similar: LvName): Promise<number> {
   const what = `compare ${lvPath(lv)} of ${from.name} with ${lvPath(similar)}`;
-  return to.change({ what, undo: "not needed" }, async () => {
+  return to.change({ what, undo: "not needed" }, async (writer) => {
     const signal = AbortSignal.timeout(READ_MS);
-    const sums = outputOf(end(to, ["sums", lvPath(similar), "0"], signal));
-    const answer = await Array.fromAsync(outputOf(end(from, ["unmatched", lvPath(lv)], signal), sums));
+    const sums = outputOf(end(to, writer, ["sums", lvPath(similar), "0"], signal));
+    const answer = await Array.fromAsync(
+      outputOf(end(from, writer, ["unmatched", lvPath(lv)], signal), sums),
+    );
     const text = Buffer.concat(answer).toString();
     if (!/^\d+\n$/.test(text)) throw thinFailure(from.name, what, { exitCode: 1, stderr: "" });
     return Number(text);
@@ -209,9 +221,9 @@ export async function wasWritten(host: Host, disk: LvName, snapshot: LvName): Pr
  * metadata.
  */
 function ask(host: Host, args: Argv, signal?: AbortSignal): Promise<string> {
-  const { argv, failure } = end(host, args, signal);
   const what = `read ${args.filter((arg) => arg.includes("/")).join(" and ")}`;
   return host.change({ what, undo: "not needed", isDetail: true }, async (writer) => {
+    const { argv, failure } = end(host, writer, args, signal);
     const result = await writer.run(argv, { timeoutMs: READ_MS, ...(signal && { signal }) });
     if (result.exitCode !== 0 || !/^\w+\n$/.test(result.stdout)) throw failure(result);
     return result.stdout.slice(0, -1);

@@ -112,6 +112,7 @@ export async function copyArchive(copy: ArchiveCopy): Promise<number | undefined
     const isComplete = await watchTransfer(watch, (signal, onLife) => {
       const endOn = (host: Host, argv: Argv) => ({
         host,
+        access: writer,
         argv,
         signal,
         failure: (result: Ending) => failure(host, result),

@@ -153,10 +153,11 @@ export function openZfs(host: Host): Zfs {
       if (/no longer (?:exists|the same)/.test(result.stderr)) return undefined;
       throw storageFailure(host.name, ["zfs", "send"], result);
     },
-    send: ({ args }, signal) => outputOf({ host, argv: ["zfs", "send", ...args], signal }),
+    send: ({ args }, signal) =>
+      outputOf({ host, access: "read-only", argv: ["zfs", "send", ...args], signal }),
     receive: (dataset, input, { what, undo, properties, signal }) =>
-      host.change({ what, undo }, () =>
-        feed({ host, argv: receiveArgv(dataset, properties), signal }, input),
+      host.change({ what, undo }, (writer) =>
+        feed({ host, access: writer, argv: receiveArgv(dataset, properties), signal }, input),
       ),
     endReceiver(dataset) {
       const script = 'pkill -xf "$1"; pidwait -xf "$1"; [ $? -le 1 ]';

@@ -192,7 +192,7 @@ function seedStreams({ source, target }: Facts, names: readonly string[]): SeedS
       {
         guid: disk.guid,
         bytes: dataBytes(source.store, disk.volume),
-        read: () => wholeStream(source.node, { ...lvOf(disk.lv), identity: identityOf(disk) }),
+        read: (writer) => wholeStream(source.node, writer, { ...lvOf(disk.lv), identity: identityOf(disk) }),
         write: (input) => receiveSeed(source.node, target.node, version, disk, input),
       },
     ]);

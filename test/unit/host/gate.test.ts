@@ -3,7 +3,7 @@ import { mkdtemp, readFile, rm, stat } from "node:fs/promises";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { closedGate, openGate } from "../../../src/host/gate.ts";
-import { openHost, type Writer } from "../../../src/host/host.ts";
+import { openHost, type Writer, withClosedGate } from "../../../src/host/host.ts";
 import { localTransport } from "../../../src/host/local.ts";
 import { keepSecret, noJournal, openJournal } from "../../../src/host/log.ts";
 import { READ_PVE } from "../../../src/host/programs.ts";
@@ -35,6 +35,26 @@ describe("the gate", () => {
       expect(events[1]).toMatchObject({ host: "pve1", what: "write a file", undo: "rm /etc/a" });
       expect(events[3]).toMatchObject({ ok: true });
       expect((await stat(join(folder, "log"))).mode & 0o777).toBe(0o600);
+    }));
+
+  test("can be closed for a host and those behind it, while the original stays open", () =>
+    inFolder(async (folder) => {
+      const open = openHost(localTransport("pve1", folder), openGate(noJournal), noJournal);
+      const closed = withClosedGate(open);
+      const change = { what: "write a file", undo: "rm /etc/a" };
+      const write = (writer: Writer) => writer.write("/etc/a", "text", 0o640);
+      for (const host of [closed, closed.other(localTransport("pve2", folder)), closed.beyond((one) => one)])
+        await expect(host.change(change, write)).rejects.toMatchObject({ code: "E_INTERNAL" });
+      expect(await closed.text("/etc/a")).toBeUndefined();
+      await open.change(change, write);
+      expect(await closed.text("/etc/a")).toBe("text");
+    }));
+
+  test("lets only a read-only command stream without a writer", () =>
+    inFolder(async (folder) => {
+      const host = openHost(localTransport("pve1", folder), closedGate, noJournal);
+      expect(() => host.spawn("read-only", ["touch", join(folder, "a")])).toThrow("read-only command");
+      expect(await host.spawn("read-only", ["true"]).ended).toMatchObject({ exitCode: 0 });
     }));
 
   test("journals a change that failed, and passes its error on", () =>

@@ -16,6 +16,7 @@ afterAll(() => rm(folder, { recursive: true }));
 
 const sh = (script: string) => ({
   host: openHost(localTransport("pve2"), closedGate, noJournal),
+  access: localTransport("pve2"),
   argv: ["sh", "-c", script] as const,
 });
 

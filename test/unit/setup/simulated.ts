@@ -1,7 +1,7 @@
 import { UserError } from "../../../src/errors.ts";
 import type { Guide } from "../../../src/host/ui.ts";
 import { completeCluster, type StageReport } from "../../../src/setup/setup.ts";
-import type { SetupOptions, TailnetAdmin } from "../../../src/setup/stage.ts";
+import { asDryRun, type Setup, type SetupOptions, type TailnetAdmin } from "../../../src/setup/stage.ts";
 import type { Simulator, Work } from "../../sim/simulator.ts";
 
 /** An owner who presses Enter, unless an answer's pattern matches the stage's heading and the question. */
@@ -43,26 +43,32 @@ export function owner(
   };
 }
 
-export interface Run extends Partial<SetupOptions> {
+export interface Run extends Partial<Omit<SetupOptions, "dryRun">> {
+  readonly dryRun?: boolean;
   /** Without one, the run has --yes. */
   readonly guide?: Guide;
   readonly tailnet?: TailnetAdmin;
 }
 
-export function setupWork(sim: Simulator, { guide, tailnet, ...given }: Run = {}): Work<StageReport[]> {
-  const defaults = { dryRun: false, skip: [], qdevice: undefined, webhooks: undefined, acceptRisks: [] };
-  return (cluster, ui) =>
-    completeCluster({
+export function setupWork(
+  sim: Simulator,
+  { guide, tailnet, dryRun, ...given }: Run = {},
+): Work<StageReport[]> {
+  const defaults = { skip: [], qdevice: undefined, webhooks: undefined, acceptRisks: [] };
+  return (cluster, ui) => {
+    const setup: Setup = {
       cluster,
       guide,
-      options: { ...defaults, yes: !guide, loginTimeoutMs: 60_000, ...given },
+      options: { ...defaults, dryRun: false, yes: !guide, loginTimeoutMs: 60_000, ...given },
       ui: { ...ui, ask: guide },
       tailnet: tailnet ?? { allow: async () => true, keysFor: () => undefined },
       say: (...lines) => void sim.output.push(...lines),
       fail: ({ message, likely }) => void sim.output.push(`!! ${message}: ${likely}`),
       reach: async (name) =>
         cluster.connect({ name, address: name, key: { type: "ssh-ed25519", key: "AAAA" } }),
-    });
+    };
+    return completeCluster(dryRun ? { ...asDryRun(setup), tailnet: setup.tailnet } : setup);
+  };
 }
 
 /** Runs the stages, and returns the state of each by its ID. */

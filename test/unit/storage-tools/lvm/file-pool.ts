@@ -160,8 +160,14 @@ export class FilePool {
   }
 
   end(...args: string[]) {
-    const host = openHost(localTransport("pve1"), openGate(noJournal), noJournal);
-    return { host, argv: this.argv(THIN_BLOCKS, ...args), failure: thinFailure.bind(null, "pve1", "it") };
+    const access = localTransport("pve1");
+    const host = openHost(access, openGate(noJournal), noJournal);
+    return {
+      host,
+      access,
+      argv: this.argv(THIN_BLOCKS, ...args),
+      failure: thinFailure.bind(null, "pve1", "it"),
+    };
   }
 }
 

@@ -238,6 +238,8 @@ test("a chunk that was discarded is cleared again before a part of it is written
   const copy = host.put("copy", { ...host.blank(SIZE), tags: ["tmx.copy.of=id=disk", "tmx.copy.on=empty"] });
   const stream = streamOf([["D", 0, 4096], ["Z", 0, CHUNK], ["D", 0, 4096], END]);
   const end = { host: host.host, argv: [...THIN_BLOCKS, "receive", "pve/copy", "90"] as const };
-  await host.host.change({ what: "copy", undo: "" }, () => feed(end, Readable.from([stream])));
+  await host.host.change({ what: "copy", undo: "" }, (access) =>
+    feed({ ...end, access }, Readable.from([stream])),
+  );
   expect(contentsOf(copy).equals(Buffer.alloc(SIZE).fill(1, 0, 4096))).toBe(true);
 });

@@ -102,7 +102,8 @@ it("only the changes follow a seed over the network", async (sim) => {
     const read = async () =>
       driver.readReplica(cluster, await cluster.config(), { guest: "100", target: "pve2" });
     await (await read()).beginSeed();
-    for (const stream of (await read()).seedStreams().flat()) await stream.write(stream.read());
+    for (const stream of (await read()).seedStreams().flat())
+      await cluster.here.change({ what: "seed", undo: "" }, (writer) => stream.write(stream.read(writer)));
     expect((await read()).seedStreams()).toEqual([]);
   });
   sim.write("100");
