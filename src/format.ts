@@ -125,3 +125,13 @@ export function timeStamp(ms: number): string {
 export function listed(names: Iterable<string>): string {
   return new Intl.ListFormat("en-GB").format(names);
 }
+
+/** Whether a note or a line of a plan has the mark of a warning. */
+export function isWarning(line: string): boolean {
+  return line.startsWith("!! ");
+}
+
+/** Wraps a line so that its continuation starts below the text, and not below its mark or its indent. */
+export function wrapMarked(line: string, indent = ""): string[] {
+  return wrap(line, indent, indent + " ".repeat(/^(?:!! |-- | *)/.exec(line)?.[0].length ?? 0));
+}

@@ -1,7 +1,7 @@
 import { detailsOf, type ErrorCode, problemsOf, UserError } from "../errors.ts";
 import { wrap } from "../format.ts";
 import { plain, redact } from "../host/log.ts";
-import type { ShownPlan } from "../host/ui.ts";
+import type { planJson } from "../host/plan.ts";
 
 interface Circumstances {
   /** The number of changes that were made, or undefined if they are not counted. */
@@ -81,7 +81,7 @@ const ADVICE: Readonly<Record<string, readonly [code: ErrorCode, likely: string,
 
 /** What a dry run has shown, for `--json`. */
 interface DryRun {
-  readonly plans: readonly ShownPlan[];
+  readonly plans: readonly ReturnType<typeof planJson>[];
   /** The notes that begin with "!!". */
   readonly warnings: readonly string[];
 }

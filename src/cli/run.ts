@@ -3,6 +3,7 @@
  * change to a host passes. With --dry-run the gate is closed, and only the commands of src/host/read-only.ts may run.
  */
 
+import { isWarning } from "../format.ts";
 import { untilTestsGiveWay } from "../activity/test-failovers.ts";
 import { type Cluster, openCluster } from "../cluster/cluster.ts";
 import { UserError } from "../errors.ts";
@@ -14,7 +15,8 @@ import { type Journal, noJournal, openJournal, redact } from "../host/log.ts";
 import { pollUntil } from "../host/run.ts";
 import { lockRun, lockSettings } from "../host/run-lock.ts";
 import { APPLY_UNIT, leaveSession, leftoversOf } from "../host/session.ts";
-import type { Guide, ShownPlan, Ui } from "../host/ui.ts";
+import type { Guide, Ui } from "../host/ui.ts";
+import { type ShownPlan, planJson } from "../host/plan.ts";
 import { VERSION } from "../version.ts";
 import type { changeFlags, Given, readOnlyFlags } from "./command.ts";
 import { guideOnTerminal } from "./guide.ts";
@@ -118,7 +120,7 @@ export async function changeHere(
       recorder.end(failure.exitCode, failure.code);
       return failure.exitCode;
     }
-    const dryRun = flags.dryRun && { dryRun: { plans, warnings } };
+    const dryRun = flags.dryRun && { dryRun: { plans: plans.map(planJson), warnings } };
     if (flags.json) process.stdout.write(`${envelope({ ok: true, result, ...dryRun })}\n`);
     recorder.end(exitCode);
     return exitCode;
@@ -180,13 +182,12 @@ function recordingScreen(screen: Screen, { done, plans, warnings }: Shown): Scre
   return {
     ...screen,
     note(...lines) {
-      warnings.push(...lines.filter((line) => line.startsWith("!! ")));
+      warnings.push(...lines.filter(isWarning));
       screen.note(...lines);
     },
-    plan(title, steps, losses) {
-      const shown = steps.map(({ title, why }) => ({ title, ...(why !== undefined && { why }) }));
-      plans.push({ title, steps: shown, losses });
-      screen.plan(title, steps, losses);
+    plan(plan) {
+      plans.push(plan);
+      screen.plan(plan);
     },
     step(count, name, usually) {
       const shown = screen.step(count, name, usually);

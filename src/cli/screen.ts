@@ -1,5 +1,6 @@
+import { linesBelow, type PlannedStep } from "../host/plan.ts";
 import { renderUnicodeCompact } from "uqr";
-import { wrap } from "../format.ts";
+import { wrap, wrapMarked } from "../format.ts";
 import { clock } from "../host/clock.ts";
 import { redact } from "../host/log.ts";
 import { type Phase, type Progress, SILENT_PHASE, type Together } from "../host/ui.ts";
@@ -70,16 +71,16 @@ export function makeScreen(stream: Output, transcript?: Output): Screen {
         warn: (result) => shown.warn(`${name}: ${result}`),
       };
     },
-    note: (...lines) => print(lines.flatMap((line) => wrap(line, NOTE, `${NOTE}${hang(line)}`))),
+    note: (...lines) => print(lines.flatMap((line) => wrapMarked(line, NOTE))),
     visit(message, url) {
       print([...wrap(`${message}:`, NOTE, NOTE), "", `${NOTE}${url}`, "", ...qrLines(url, stream)]);
     },
-    plan(title, steps, losses) {
+    plan(plan) {
       print([
         "",
-        title,
-        ...steps.flatMap(planLines),
-        ...losses.flatMap((loss) => wrap(loss, "", hang(loss))),
+        plan.title,
+        ...plan.steps.flatMap(planLines),
+        ...linesBelow(plan).flatMap((line) => wrapMarked(line)),
         "",
       ]);
     },
@@ -140,12 +141,7 @@ function formatSeconds(seconds: number): string {
   return seconds < 1 ? "" : `${seconds.toFixed(1)} s`;
 }
 
-/** The indent of continuation lines, which start below the text and not below its mark. */
-function hang(line: string): string {
-  return " ".repeat(/^(?:!! |-- | *)/.exec(line)?.[0].length ?? 0);
-}
-
-function planLines({ title, why }: { title: string; why?: string }, index: number): string[] {
+function planLines({ title, why }: PlannedStep, index: number): string[] {
   const head = wrap(title, `  ${index + 1}. `, "     ");
   return why === undefined ? head : [...head, ...wrap(why, "       ", "       ")];
 }

@@ -5,7 +5,7 @@ import { policyDialog } from "../cli/policy-dialog.ts";
 import type { CommandContext } from "../cli/run.ts";
 import { type apiFlags, hasCredentials, openPlane } from "../cli/tailnet-flags.ts";
 import { reasonOf, UserError } from "../errors.ts";
-import { wrap } from "../format.ts";
+import { wrapMarked } from "../format.ts";
 import { BACKUPS } from "../host/host.ts";
 import { keepSecret, plain } from "../host/log.ts";
 import type { Consent, Guide } from "../host/ui.ts";
@@ -170,7 +170,7 @@ async function byHand(
   print: (line: string) => void,
 ) {
   const { dialect } = how;
-  const say = (text: string) => wrap(text, "", text.startsWith("!! ") ? "   " : "").forEach(print);
+  const say = (text: string) => wrapMarked(text).forEach(print);
   const isHeadscale = dialect === "headscale";
   say(
     isHeadscale

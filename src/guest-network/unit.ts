@@ -74,6 +74,7 @@ const FILES = [UNIT, BOOT_UNIT];
 export const networkServicePart: RequestedPart = {
   id: "network-service",
   title: "the network service",
+  stepName: "network service",
   isLocal: true,
   unit: NETWORK_UNIT,
   why: "it adds an isolated bridge for each LAN of another site; the nodes' own network configuration is not edited",

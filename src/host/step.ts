@@ -1,16 +1,13 @@
 import { UserError } from "../errors.ts";
 import type { Host } from "./host.ts";
 import { uninterrupted } from "./interrupt.ts";
-import type { Progress, ShownPlan } from "./ui.ts";
+import type { PlannedStep, ShownPlan } from "./plan.ts";
+import type { Progress } from "./ui.ts";
 
 /** One step of a plan. Steps that are already done are skipped, so a second run resumes the first. */
-export interface Step {
+export interface Step extends PlannedStep {
   /** The short name that is shown while it runs. */
   readonly name: string;
-  /** Its line in the plan. */
-  readonly title: string;
-  /** The reason for the step, unless the title makes that clear. */
-  readonly why?: string;
   /** How long it usually takes, such as "usually 10-20 s". */
   readonly usually: string;
   /**
@@ -59,7 +56,7 @@ export async function applySteps(
 ): Promise<ReadonlyMap<string, UserError>> {
   const failed = new Map<string, UserError>();
   for (const step of steps) {
-    const shown = display.step(`${all.indexOf(step) + 1} of ${all.length}`, step.name, step.usually);
+    const shown = display.step(`${all.indexOf(step) + 1} of ${all.length}`, step.name, step.usually, step.isSupporting);
     const { optional = "" } = step;
     if (failed.has(optional)) {
       shown.warn("skipped");

@@ -1,3 +1,4 @@
+import type { ShownPlan } from "./plan.ts";
 import { combined, UserError } from "../errors.ts";
 import type { Journal } from "./log.ts";
 
@@ -7,6 +8,8 @@ export interface Ui {
   readonly journal: Journal;
   /** It is undefined without a terminal. */
   readonly ask: Ask | undefined;
+  /** Returns what the user has yet to confirm of a plan, or undefined if an earlier consent covers all of it. */
+  beyondConsent?(plan: ShownPlan): ShownPlan | undefined;
 }
 
 /** Reports a command's progress. src/cli/screen.ts shows it, and tests collect it. */
@@ -17,8 +20,8 @@ export interface Progress extends StepDisplay {
   note(...lines: readonly string[]): void;
   /** Shows a URL that the user must open now, even if other output is suppressed. */
   visit(message: string, url: string): void;
-  /** Shows a plan before the user is asked to confirm it. `risks` are those of `losses` that need a typed yes. */
-  plan(title: string, steps: ShownPlan["steps"], losses: readonly string[], risks?: readonly string[]): void;
+  /** Shows a plan before the user is asked to confirm it. */
+  plan(plan: ShownPlan): void;
 }
 
 export interface Phase {
@@ -83,7 +86,7 @@ export interface Guide extends Ask {
 /** Shows the steps of a plan while they run. */
 export interface StepDisplay {
   /** `count` is such as "2 of 4". */
-  step(count: string, name: string, usually: string): ShownStep;
+  step(count: string, name: string, usually: string, isSupporting?: boolean): ShownStep;
 }
 
 export interface ShownStep {
@@ -91,21 +94,6 @@ export interface ShownStep {
   update(message: string): void;
   ok(result: string): void;
   warn(message: string): void;
-}
-
-export interface ShownPlan {
-  /** The command that applies the plan. The default is "up". */
-  readonly command?: string;
-  readonly title: string;
-  readonly steps: readonly { readonly name?: string; readonly title: string; readonly why?: string }[];
-  /** A sentence about how the cluster will perform afterwards. */
-  readonly forecast?: string | undefined;
-  /** What the user loses by applying the plan. */
-  readonly losses: readonly string[];
-  /** The risks that have not been accepted. The user must type "yes" for them, and --yes is not enough. */
-  readonly risks?: readonly UserError[];
-  /** The default is "Continue?". */
-  readonly question?: string;
 }
 
 /** The flags --yes and --dry-run. */
@@ -118,11 +106,12 @@ export interface Consent {
  * Shows a plan and asks for consent. Returns true to continue, and false in a dry run. Without consent it throws the
  * risks or E_NOT_AGREED.
  */
-export async function agreed(plan: ShownPlan, options: Consent, { progress, ask }: Ui): Promise<boolean> {
+export async function agreed(whole: ShownPlan, options: Consent, ui: Ui): Promise<boolean> {
+  const { progress, ask } = ui;
+  const plan = ui.beyondConsent ? ui.beyondConsent(whole) : whole;
+  if (!plan) return !options.dryRun;
   const { risks: [risk, ...more] = [] } = plan;
-  const forecast = plan.forecast === undefined ? [] : [plan.forecast];
-  const dangers = risk ? [risk, ...more].map(({ message }) => `!! ${message}.`) : [];
-  progress.plan(plan.title, plan.steps, [...forecast, ...plan.losses, ...dangers], dangers);
+  progress.plan(plan);
   if (options.dryRun) return false;
   if (risk) {
     if (!options.yes && (await ask?.typedYes("Type yes to continue anyway"))) return true;

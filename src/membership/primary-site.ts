@@ -136,7 +136,7 @@ async function guardSteps(hosts: readonly Host[], primary: Host): Promise<Step[]
   const steps = await partSteps(holdServicePart, hosts, hosts);
   if ((await hasCurrentDropIn(primary)) || (await newerThere(primary, VERSION))) return steps;
   const dropIn: Step = {
-    name: "corosync drop-in",
+    name: "corosync drop-in", isSupporting: true,
     title: `let ${primary.name} wait briefly for the other node at boot, before it starts guests`,
     usually: "usually 1 s",
     do: (_, onProgress) => corosyncOrder().do(primary, onProgress),

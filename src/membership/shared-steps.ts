@@ -6,7 +6,7 @@ import { hasStartUnit, removeStartUnit } from "../quorum/no-quorum/unit.ts";
 export function backupStep(directory: string, contents = "/etc/pve"): Step {
   const title = `back up ${contents} to ${directory}`;
   return {
-    name: "backup",
+    name: "backup", isSupporting: true,
     title,
     usually: "usually 2 s",
     do: async (host) => {

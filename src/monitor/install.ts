@@ -207,6 +207,7 @@ export function switchOn(settings: MonitorSettings): Step {
   const isServing = async () => (await monitorState(address)) === "on";
   return {
     name: "monitor",
+    code: "start-monitor",
     title,
     why: "the monitor is read-only, and the dashboard runs as an unprivileged user",
     usually: "usually 5-20 s",

@@ -13,6 +13,7 @@ import { hasCurrentTimer, installTimer } from "./timer.ts";
 export const holdServicePart: RequestedPart = {
   id: "protection",
   title: "the data protection",
+  stepName: "data protection",
   isLocal: true,
   unit: PROTECT_UNIT,
   why: "after an outage, nothing may overwrite what exists only on that node; a timer keeps the node up to date",

@@ -38,6 +38,8 @@ export interface Part {
 /** A part that commands put into their plans (`partSteps`), because they cannot wait for the timer. */
 export interface RequestedPart extends Part {
   readonly isLocal: true;
+  /** The name of the step that installs it, such as "data protection". */
+  readonly stepName: string;
   /** The unit that it installs, and the reason for that. */
   readonly unit: string;
   readonly why: string;

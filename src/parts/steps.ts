@@ -133,7 +133,7 @@ export async function settingSteps(
   if (error) throw error;
   const differing = changes.filter(([{ key }, value]) => texts.get(key) !== value);
   const store: Step = {
-    name: "settings",
+    name: "settings", code: "store-settings",
     title: differing.map(describeChange).join("; "),
     usually: "usually 1 s",
     async do() {
@@ -146,7 +146,7 @@ export async function settingSteps(
     },
   };
   const apply: Step = {
-    name: "nodes",
+    name: "nodes", isSupporting: true,
     title: "apply the settings on every node",
     usually: "usually 5-30 s",
     do: async () => resultOfReports(await applyOnAll(cluster, parts)),
@@ -173,7 +173,8 @@ export async function partSteps(
       return [];
     const title = partTitle(part, node.name);
     return {
-      name: part.title.replace(/^the /, ""),
+      name: part.stepName,
+      isSupporting: part === holdServicePart,
       title,
       why: part.why,
       usually: "usually 3 s",

@@ -20,7 +20,7 @@ interface PublishAddressSpec {
 export function publishAddress({ node, address, renewCertificate }: PublishAddressSpec): Step {
   const certificate = renewCertificate ? "; renew the node's certificate and restart the web interface" : "";
   return {
-    name: "restart pve-cluster",
+    name: "restart pve-cluster", plainTitle: "switch Proxmox to the tailnet address, which can renew its certificate and restart its web interface",
     title: `restart pve-cluster so that ${node} advertises ${address}${certificate}`,
     usually: renewCertificate ? "usually 5-10 s" : "usually 2 s",
     // A run that was interrupted after the restart has left a certificate for the old address.

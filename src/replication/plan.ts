@@ -1,3 +1,4 @@
+import type { Loss } from "../host/plan.ts";
 import { basename, dirname } from "node:path/posix";
 import { activitiesOf } from "../activity/activity.ts";
 import { readActivityFacts } from "../activity/read.ts";
@@ -304,7 +305,7 @@ function reservationNotes(planned: readonly PlannedSync[]): string[] {
 }
 
 /** The notes that apply both to a sync over the network and to a seed disk. */
-export function syncNotes(planned: readonly PlannedSync[], toChange = "add --schedule"): string[] {
+export function syncNotes(planned: readonly PlannedSync[], toChange = "add --schedule"): Loss[] {
   if (planned.length === 0) return [];
   const schedules = new Set(
     planned.map(({ facts: { job }, sync }) => sync.schedule ?? job?.schedule ?? DEFAULT_SCHEDULE),
@@ -317,11 +318,13 @@ export function syncNotes(planned: readonly PlannedSync[], toChange = "add --sch
   });
   const isByProxmox = planned.every(({ facts }) => propertiesOf(facts.jobKind).hasProxmoxJobs);
   const perGb = longTime(sendingMs(1e9, Math.min(...planned.map(({ sync }) => sync.mbit))));
-  return [
+  const line =
     `After the initial sync, ${isByProxmox ? "Proxmox updates" : "jobs update"} the replicas ${ages.join(" or ")}. Each GB of changes takes ${perGb} to send.` +
       (planned.some(({ sync }) => sync.schedule === undefined)
         ? ` To change the schedule, ${toChange}, such as "*/5" (every 5 min) or "2:30" (daily).`
-        : ""),
+        : "");
+  return [
+    { code: "sync-schedule", subjects: [...schedules], lines: [line] },
     ...new Set(planned.flatMap(({ facts, sync }) => rateNotes(facts, sync.limitMbit))),
     ...new Set(planned.flatMap(({ facts }) => facts.notes)),
     ...reservationNotes(planned),

@@ -1,5 +1,6 @@
 /** The changing actions of `tailmox replicate`. Each one plans, asks for consent, and applies its plan. */
 
+import { linesOf } from "../host/plan.ts";
 import type { Cluster } from "../cluster/cluster.ts";
 import { REPLICATION_PART } from "../cluster/replicas/remembered.ts";
 import { UserError } from "../errors.ts";
@@ -143,7 +144,7 @@ export async function replicateAutomatically(
   const phase = ui.progress.phase("Guests", "choosing a node at another site for each");
   const before = await readSettings(cluster.here);
   const changes = [...given, ...(await planOptIn(cluster, before))];
-  const { lines, planned, skipped, pools } = await previewAuto(cluster, before.with(changes), before);
+  const { losses, planned, skipped, pools } = await previewAuto(cluster, before.with(changes), before);
   phase[skipped.some(({ fix }) => fix) ? "warn" : "ok"](`${planned.length} to replicate`);
   const plan = {
     title: "Plan",
@@ -154,7 +155,7 @@ export async function replicateAutomatically(
       )),
       ...(await settingSteps(cluster, changes, [REPLICATION_PART])),
     ],
-    losses: [...describeRuns(schedule ?? ""), ...lines],
+    losses: [...describeRuns(schedule ?? ""), ...losses],
   };
   const details = {
     guests: planned.map(({ sync: { guest, target, leftBytes, mbit } }) => ({
@@ -206,7 +207,7 @@ async function apply(
   consent: Confirmation,
   ui: Ui,
 ): Promise<Applied> {
-  const warnings = plan.losses;
+  const warnings = linesOf(plan.losses);
   if (plan.steps.length === 0) return { outcome: "nothing to do", warnings };
   if (!(await agreed({ ...plan, command: consent.command }, consent, ui)))
     return { outcome: "dry run", warnings };

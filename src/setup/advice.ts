@@ -1,5 +1,6 @@
 /** The steps advise `tailmox up`, whereas the owner has typed `setup`, which takes the same flags and then goes on. */
 
+import { linesOf } from "../host/plan.ts";
 import { problemsOf, UserError } from "../errors.ts";
 import type { Phase, Progress } from "../host/ui.ts";
 
@@ -36,7 +37,11 @@ export function withSetupAdvice(progress: Progress): Progress {
     note: (...lines) => progress.note(...reword(lines)),
     phase: (name, status) => warning(progress.phase(name, inSetupTerms(status))),
     step: (...shown) => warning(progress.step(...shown)),
-    plan: (title, steps, losses, risks) =>
-      progress.plan(title, steps, reword(losses), risks && reword(risks)),
+    plan: (plan) =>
+      progress.plan({
+        ...plan,
+        losses: reword(linesOf(plan.losses)),
+        risks: (plan.risks ?? []).map((risk) => forSetup(risk)),
+      }),
   };
 }

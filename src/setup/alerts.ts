@@ -26,7 +26,7 @@ export const alertsStage: Stage = {
   title: "Alerts",
   offer: "tell you about outages, by mail, webhook or heartbeat",
   outcome: () => "watch the cluster from every node, send alerts, and serve a dashboard in the tailnet",
-  covers: /^(?:settings|monitor)$/,
+  covers: ["store-settings", "start-monitor"],
   async inspect({ settings }, { cluster: { here }, options }) {
     const [isOn, stored = []] = [settings.get(MONITOR), settings.get(WEBHOOKS)];
     if (options.webhooks && !(isOn && Bun.deepEquals(options.webhooks, stored)))

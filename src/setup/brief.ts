@@ -1,78 +1,58 @@
 /** Shortens the plans that `tailmox setup` shows. The log gets them in full, and so does a dry run. */
 
-import { counted } from "../format.ts";
-import type { Progress, ShownPlan, Ui } from "../host/ui.ts";
-
-type Steps = ShownPlan["steps"];
-
-/** The steps that only serve another one, by name. A step that is not listed is shown, so nothing is hidden by accident. */
-const SUPPORTING = new Set([
-  "backup",
-  "cloud-init",
-  "corosync drop-in",
-  "data protection",
-  "guests at boot",
-  "node names",
-  "nodes",
-  "renewal",
-]);
-
-const WORDING = new Map([
-  ["hosts file", "point the names of the nodes to their tailnet addresses"],
-  [
-    "restart pve-cluster",
-    "switch Proxmox to the tailnet address, which can renew its certificate and restart its web interface",
-  ],
-  ["timers", "adjust the cluster's timeouts to the distance between the nodes"],
-]);
-
-export function forOwner(steps: Steps): Steps {
-  return steps.flatMap((step) => {
-    const title = WORDING.get(step.name ?? "");
-    return SUPPORTING.has(step.name ?? "") ? [] : title ? { ...step, title } : step;
-  });
-}
-
-/** An indented line, such as a fix, belongs to the line before it. */
-export function paragraphsOf(lines: readonly string[]): string[][] {
-  const paragraphs: string[][] = [];
-  for (const line of lines) {
-    const last = paragraphs.at(-1);
-    if (last && /^(?: |Fix: )/.test(line)) last.push(line);
-    else paragraphs.push([line]);
-  }
-  return paragraphs;
-}
-
-export function isWarning([first = ""]: readonly string[]): boolean {
-  return first.startsWith("!! ");
-}
+import { counted, isWarning } from "../format.ts";
+import type { Journal } from "../host/log.ts";
+import { type Loss, linesBelow, linesOf, lossesOf, type PlannedStep, type ShownPlan } from "../host/plan.ts";
+import type { Progress, Ui } from "../host/ui.ts";
 
 /** Shows each warning and each consequence once in a run. A risk is repeated whenever the owner is asked to accept it. */
 export function briefProgress({ progress, journal }: Pick<Ui, "progress" | "journal">): Progress {
   const shown = new Set<string>();
-  const isNew = (paragraph: readonly string[]) =>
-    paragraph.join("") === "" || shown.size < shown.add(paragraph.join("\n")).size;
+  const withoutRepeats = <Line extends Loss>(all: readonly Line[], mayRepeat: (text: string) => boolean) => {
+    const kept: Line[] = [];
+    for (const paragraph of paragraphsOf(all)) {
+      const text = linesOf(paragraph).join("\n");
+      if (text === "" || mayRepeat(text) || !shown.has(text)) kept.push(...paragraph);
+      shown.add(text);
+    }
+    return kept;
+  };
   return {
     ...progress,
-    note: (...lines) =>
-      progress.note(
-        ...paragraphsOf(lines)
-          .filter((one) => isNew(one) || !isWarning(one))
-          .flat(),
-      ),
-    step(count, name, usually) {
+    note: (...lines) => progress.note(...withoutRepeats(lines, (text) => !isWarning(text))),
+    step(count, name, usually, isSupporting) {
       const step = progress.step(count, name, usually);
-      return SUPPORTING.has(name) ? { ...step, ok: () => step.ok("done") } : step;
+      return isSupporting ? { ...step, ok: () => step.ok("done") } : step;
     },
-    plan(title, steps, losses, risks = []) {
-      journal.write({ event: "plan", title, steps: steps.map((step) => step.title), losses });
-      const own = forOwner(steps);
-      const hidden = steps.length - own.length;
+    plan(plan) {
+      logPlan(journal, plan);
+      const own = forOwner(plan.steps);
+      const hidden = plan.steps.length - own.length;
       const rest =
         hidden > 0 ? [{ title: `run ${counted(hidden, "supporting step")}, which the log lists` }] : [];
-      const lines = paragraphsOf(losses).filter((one) => isNew(one) || risks.includes(one[0] ?? ""));
-      progress.plan(title, own.length > 0 ? [...own, ...rest] : steps, lines.flat(), risks);
+      const steps = own.length > 0 ? [...own, ...rest] : plan.steps;
+      const losses = withoutRepeats(lossesOf(plan), () => false);
+      progress.plan({ ...plan, steps, forecast: undefined, losses });
     },
   };
+}
+
+export function logPlan(journal: Journal, plan: ShownPlan): void {
+  const steps = plan.steps.map(({ title }) => title);
+  journal.write({ event: "plan", title: plan.title, steps, losses: linesBelow(plan) });
+}
+
+export function forOwner(steps: readonly PlannedStep[]): PlannedStep[] {
+  return steps.flatMap((step) => (step.isSupporting ? [] : { ...step, title: step.plainTitle ?? step.title }));
+}
+
+/** An indented line, such as a fix, belongs to the line before it. */
+export function paragraphsOf<Line extends Loss>(lines: readonly Line[]): Line[][] {
+  const paragraphs: Line[][] = [];
+  for (const line of lines) {
+    const last = paragraphs.at(-1);
+    if (last && typeof line === "string" && line.startsWith(" ")) last.push(line);
+    else paragraphs.push([line]);
+  }
+  return paragraphs;
 }

@@ -39,7 +39,7 @@ export const networkStage: Stage = {
     setup.tailnet.keysFor(DEFAULT_TAG) !== undefined || (await pastedSubnets(setup)).length > 0,
   outcome: async (setup) =>
     `let guests keep their IP address at another site${(await pastedSubnets(setup)).length > 0 ? "" : ", and add the rules for that to the tailnet policy"}`,
-  covers: /^(?:table|service)$/,
+  covers: ["enable-network"],
   notes: [
     "With the guest network, move guests between sites with tailmox migrate, and not in the web interface.",
   ],

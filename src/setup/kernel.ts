@@ -42,7 +42,7 @@ export async function offerKernel(context: Context): Promise<KernelOutcome | und
   if (unknown) return goOn(`Its repositories could not be read: ${reasonOf(unknown)}`);
   const reboot = { ...rebootStep(), title: "reboot into the new kernel, now or when it suits you" };
   const losses = await rebootLosses(context, kernels.hasFallback);
-  ui.progress.plan(`Plan for ${host.name}`, [...steps, reboot], losses);
+  ui.progress.plan({ title: `Plan for ${host.name}`, steps: [...steps, reboot], losses });
   if (!guide) return undefined;
   const hasUpdate = steps.length > 0;
   const choice = await guide.pick(`How should ${host.name} get its new kernel?`, [

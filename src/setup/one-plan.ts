@@ -3,81 +3,83 @@
  * again, because the earlier stages have changed the cluster. The consent covers that plan only if it holds nothing new.
  */
 
-import type { Guide, Progress, ShownPlan, Ui } from "../host/ui.ts";
-import { forOwner, isWarning, paragraphsOf } from "./brief.ts";
+import { isWarning } from "../format.ts";
+import { type Loss, lossesOf, type PlannedStep, type ShownPlan } from "../host/plan.ts";
+import type { Progress, Ui } from "../host/ui.ts";
+import { forOwner, logPlan, paragraphsOf } from "./brief.ts";
 import { asDryRun, type Facts, type Setup, type Stage } from "./stage.ts";
 
 /** What the owner is shown of a stage. */
-export interface Preview {
-  readonly steps: ShownPlan["steps"];
-  readonly lines: readonly string[];
-}
+export type Preview = Pick<ShownPlan, "steps" | "losses">;
 
 /** Risks are left out, because each gets its own question when the stage runs. */
 export async function previewStage(stage: Stage, setup: Setup, facts: Facts): Promise<Preview> {
   const outcome = await stage.outcome?.(setup);
-  const steps: Preview["steps"][number][] = outcome === undefined ? [] : [{ title: outcome }];
-  const lines = [...(stage.notes ?? [])];
+  const steps: PlannedStep[] = outcome === undefined ? [] : [{ title: outcome }];
+  const losses: Loss[] = [...(stage.notes ?? [])];
   const progress: Progress = {
     ...setup.ui.progress,
-    note: (...notes) => void lines.push(...notes),
-    plan(_, planned, losses, risks = []) {
-      steps.push(...furtherSteps(stage, planned));
-      lines.push(...losses.filter((line) => !risks.includes(line)));
+    note: (...notes) => void losses.push(...notes),
+    plan(plan) {
+      steps.push(...furtherSteps(stage, plan));
+      losses.push(...lossesOf(plan));
     },
   };
   await stage.run(asDryRun({ ...setup, ui: { ...setup.ui, progress } }), facts);
-  return { steps, lines };
+  return { steps, losses };
 }
 
-function furtherSteps({ covers }: Stage, steps: Preview["steps"]): Preview["steps"] {
-  return forOwner(steps.filter(({ name = "" }) => !covers?.test(name)));
+function furtherSteps({ covers = [] }: Stage, { steps }: ShownPlan): PlannedStep[] {
+  return forOwner(steps.filter(({ code }) => code === undefined || !covers.includes(code)));
 }
 
 /** Confirms a plan of this stage without a question if the owner has already agreed to everything in it. */
-export function withConsent(stage: Stage, agreed: Preview, ui: Ui, guide: Guide): Ui {
-  const known = new Set(
-    [...paragraphsOf(agreed.lines), ...agreed.steps.map(({ title }) => [title])].map(gistOf),
-  );
-  const newIn = (lines: readonly string[]) => paragraphsOf(lines).filter((one) => !known.has(gistOf(one)));
-  let isCovered = false;
+export function withConsent(stage: Stage, agreed: Preview, ui: Ui): Ui {
+  const shown = paragraphsOf(agreed.losses);
+  const wasShown = (paragraph: readonly Loss[]) =>
+    shown.some((one) => one.length === paragraph.length && one.every((loss, at) => covers(loss, paragraph[at])));
+  const newIn = <Line extends Loss>(lines: readonly Line[]) =>
+    paragraphsOf(lines).flatMap((paragraph) => (wasShown(paragraph) ? [] : paragraph));
   let hasNewWarning = false;
-  const progress: Progress = {
-    ...ui.progress,
-    note(...lines) {
-      hasNewWarning ||= !stage.onlyPredicts && newIn(lines).some(isWarning);
-      ui.progress.note(...newIn(lines).flat());
+  return {
+    ...ui,
+    progress: {
+      ...ui.progress,
+      note(...lines) {
+        const added = newIn(lines);
+        hasNewWarning ||= !stage.onlyPredicts && added.some(isWarning);
+        ui.progress.note(...added);
+      },
     },
-    plan(title, steps, losses, risks = []) {
-      const lines = newIn(losses.filter((line) => !risks.includes(line))).flat();
-      const further = newIn(furtherSteps(stage, steps).map((step) => step.title));
-      isCovered = !hasNewWarning && lines.length + further.length + risks.length === 0;
+    beyondConsent(plan) {
+      const losses = newIn(lossesOf(plan));
+      const hasNewStep = furtherSteps(stage, plan).some(
+        ({ title }) => !agreed.steps.some((step) => step.title === title),
+      );
+      const needsAnswer = plan.question !== undefined || (plan.risks ?? []).length > 0;
+      const isCovered = !hasNewWarning && !hasNewStep && !needsAnswer && losses.length === 0;
       hasNewWarning = false;
-      if (isCovered)
-        ui.journal.write({ event: "plan", title, steps: steps.map((step) => step.title), losses });
-      else
-        ui.progress.plan(
-          `${title} (it goes beyond what you have agreed to)`,
-          steps,
-          [...lines, ...risks],
-          risks,
-        );
+      if (isCovered) {
+        logPlan(ui.journal, plan);
+        return undefined;
+      }
+      const title = `${plan.title} (it goes beyond what you have agreed to)`;
+      return { question: "Continue? No skips this stage.", ...plan, title, forecast: undefined, losses };
     },
   };
-  const goOn = async (question: string) => {
-    const isAgreed = isCovered;
-    isCovered = false;
-    return question === "Continue?"
-      ? isAgreed || guide.goOn("Continue? No skips this stage.")
-      : guide.goOn(question);
-  };
-  return { ...ui, progress, ask: { ...guide, goOn } };
 }
 
-const ESTIMATE = /[\d.]+ (?:[kMGT]B|[MG]bit\/s)\b|\d+ % full|(?<=about|takes)(?: \d+ (?:min|h|days?)\b)+/g;
+/** Whether the owner has accepted `now` by accepting `shown`. A line without a code has to be the same to the letter. */
+function covers(shown: Loss, now: Loss | undefined): boolean {
+  if (typeof shown === "string" || typeof now !== "object") return shown === now;
+  return (
+    shown.code === now.code &&
+    Bun.deepEquals(shown.subjects, now.subjects) &&
+    (now.bytes ?? []).every((bytes, at) => bytes <= mostAfterDrift(shown.bytes?.[at] ?? 0))
+  );
+}
 
-/** Sizes, fill levels and times drift while guests run. A warning has to be the same to the letter. */
-function gistOf(paragraph: readonly string[]): string {
-  const text = paragraph.join("\n");
-  return isWarning(paragraph) ? text : text.replace(ESTIMATE, "");
+/** The guests keep writing while the owner reads the plan and the earlier stages run. */
+function mostAfterDrift(bytes: number): number {
+  return 1.1 * bytes + 1e9;
 }

@@ -4,7 +4,7 @@ import { readLoginProblems } from "../cluster/access/root-login.ts";
 import { readFirewall } from "../cluster/access/tailnet-rules.ts";
 import type { Cluster } from "../cluster/cluster.ts";
 import { obstacleOf, reasonOf } from "../errors.ts";
-import { alignColumns, counted, listed, wrap } from "../format.ts";
+import { alignColumns, counted, listed, wrapMarked } from "../format.ts";
 import { type OutagePlan, outageCommands } from "../health/index.ts";
 import { lockedOut } from "../pve/firewall.ts";
 import { readOutagePlans } from "../status/index.ts";
@@ -24,7 +24,7 @@ export async function outageNotes(cluster: Cluster): Promise<string[]> {
     "",
     "Keep these lines where you can read them in an outage.",
     ...plans.flatMap(planLines),
-    ...[...new Set(access.flat())].flatMap((line) => wrap(line, "", line.startsWith("!! ") ? "   " : "")),
+    ...[...new Set(access.flat())].flatMap((line) => wrapMarked(line)),
   ];
 }
 

@@ -10,7 +10,7 @@ export const primarySiteStage: Stage = {
   offer: "with no QDevice, let the first host work alone",
   outcome: async ({ cluster }) =>
     `make the site of ${await firstNode(cluster)} the primary site, which has the deciding vote`,
-  covers: /^votes$/,
+  covers: ["set-votes"],
   async inspect(_, { cluster }) {
     const primary = await readPrimarySite(cluster);
     if (primary.kind === "chosen") {

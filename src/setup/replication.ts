@@ -30,7 +30,7 @@ export const replicationStage: Stage = {
   title: "Replication",
   offer: "replicate the guests to another site",
   outcome: () => "give every guest on ZFS or LVM-thin a replica at another site, from which it can start",
-  covers: /^(?:settings|left-out disks)$/,
+  covers: ["store-settings", "record-left-out"],
   async inspect(facts, { cluster }) {
     const isOn = facts.settings.get(AUTO_REPLICATE);
     const guests = await facts.guests();

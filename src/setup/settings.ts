@@ -80,7 +80,7 @@ export const startStage: Stage = {
   title: "Starting guests without quorum",
   offer: "boot guests even without internet",
   outcome: () => "let guests start after a power failure, even while the other nodes are unreachable",
-  covers: /^settings$/,
+  covers: ["store-settings"],
   inspect: async (facts) =>
     stateOf(
       facts,
@@ -100,7 +100,7 @@ export const restorePointsStage: Stage = {
   title: "Restore points",
   offer: "keep daily and weekly snapshots",
   outcome: () => "keep 7 daily and 4 weekly restore points of each guest",
-  covers: /^settings$/,
+  covers: ["store-settings"],
   async inspect(facts, { cluster }) {
     const state = stateOf(facts, RESTORE_POINTS, (kept) => kept, "no scheduled snapshots");
     const config = await cluster.config();
@@ -117,7 +117,7 @@ export const scheduledTestsStage: Stage = {
   title: "Weekly test failovers",
   offer: "test the failover every week",
   outcome: () => "test the failover every Sunday at 03:00",
-  covers: /^settings$/,
+  covers: ["store-settings"],
   async inspect(facts, { cluster }) {
     const state = stateOf(facts, TEST_FAILOVER, (schedule) => schedule, `the schedule is ${NO_SCHEDULE}`);
     if (state.state !== "missing" || canReplicate(await cluster.config())) return state;

@@ -132,8 +132,8 @@ async function runWithOnePlan(
     });
   }
   const steps = [...previews.values()].flatMap((one) => one.steps);
-  const losses = [...previews].flatMap(([{ title }, { lines }]) =>
-    lines.length > 0 ? ["", `${title}:`, ...lines] : [],
+  const losses = [...previews].flatMap(([{ title }, preview]) =>
+    preview.losses.length > 0 ? ["", `${title}:`, ...preview.losses] : [],
   );
   if (previews.size > 0) {
     const plan = { command: "setup", title: "Plan for the cluster", steps, losses };
@@ -142,7 +142,7 @@ async function runWithOnePlan(
   for (const stage of chosen) {
     const preview = previews.get(stage);
     if (preview)
-      await runIfMissing(stage, { ...setup, ui: withConsent(stage, preview, ui, guide) }, failures);
+      await runIfMissing(stage, { ...setup, ui: withConsent(stage, preview, ui) }, failures);
     else if (stage.offer === undefined) await runIfMissing(stage, setup, failures);
   }
 }

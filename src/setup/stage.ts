@@ -1,5 +1,6 @@
 /** What the stages of `tailmox setup` have in common. A stage only strings together the steps of other features. */
 
+import type { StepCode } from "../host/plan.ts";
 import { type Cluster, openCluster } from "../cluster/cluster.ts";
 import { readClusterFacts } from "../cluster/guests/cluster-facts.ts";
 import type { Sites } from "../cluster/sites/sites.ts";
@@ -24,9 +25,9 @@ export interface Stage {
   readonly offer?: string;
   /** Whether it is selected in that list at first. The default is whenever it is missing. */
   isRecommended?(setup: Setup): boolean | Promise<boolean>;
-  /** Its line in the common plan. It stands for the steps whose names match `covers`. */
+  /** Its line in the common plan. It stands for the steps with the codes in `covers`. */
   outcome?(setup: Setup): string | Promise<string>;
-  readonly covers?: RegExp;
+  readonly covers?: readonly StepCode[];
   /** Its warnings are about what a real failover would do, so a new one needs no further consent. */
   readonly onlyPredicts?: boolean;
   /** Further sentences for the common plan. */

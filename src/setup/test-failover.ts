@@ -33,7 +33,7 @@ export const testStage: Stage = {
   offer: "boot isolated clones at the other site",
   outcome: () =>
     "test the failover once the data is there: boot a clone of each guest from its replica or backup, and delete it",
-  covers: /^(?:guest \d+|later test)$/,
+  covers: ["test-guest"],
   onlyPredicts: true,
   notes: [CLONES_ARE_ISOLATED],
   async inspect(facts, { cluster }) {
@@ -102,7 +102,7 @@ async function leaveForLater(
     bootMs: options.bootTimeout,
   };
   const step: Step = {
-    name: "later test",
+    name: "later test", code: "test-guest",
     title: `test ${named(syncing)} in the background, when the initial sync has ended`,
     usually: "usually 1 s",
     do: () => requestFirstTest(cluster, request).then(() => "it follows the initial sync"),

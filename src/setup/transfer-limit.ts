@@ -26,7 +26,7 @@ export const limitStage: Stage = {
   title: "Room for the household",
   offer: "leave half of the uplink free by day",
   outcome: () => "limit transfers by day, so that half of the uplink stays free for the household",
-  covers: /^settings$/,
+  covers: ["store-settings"],
   async inspect(facts, { cluster }) {
     const { settings, sites } = facts;
     const nodes = [...sites.votes.keys()];

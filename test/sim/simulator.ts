@@ -1,3 +1,4 @@
+import { linesBelow } from "../../src/host/plan.ts";
 import { spyOn } from "bun:test";
 import { basename, join } from "node:path";
 import { Glob } from "bun";
@@ -382,7 +383,7 @@ export class Simulator extends World {
         step: (_, name) => line(name),
         note: say,
         visit: say,
-        plan: (title, steps, losses) => say(title, ...steps.map((step) => step.title), ...losses),
+        plan: (plan) => say(plan.title, ...plan.steps.map((step) => step.title), ...linesBelow(plan)),
       },
     };
   }

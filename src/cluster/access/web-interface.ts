@@ -119,7 +119,7 @@ function failed(likely: string, fix: string): UserError {
  */
 export function fetchCertificate(dnsName: string, { toFiles }: { toFiles: boolean }): Step {
   return {
-    name: "certificate",
+    name: "certificate", code: "certificate",
     title: `fetch a certificate for ${dnsName} through Tailscale`,
     why: PUBLISHES_HOSTNAME,
     usually: "usually 5-30 s",
@@ -252,7 +252,7 @@ function notSet(likely: string): UserError {
 export function scheduleRenewal(spec: { node: string; dnsName: string }): Step {
   const files = renewalUnits(spec);
   return {
-    name: "renewal",
+    name: "renewal", isSupporting: true,
     title: `renew the certificate automatically (${RENEWAL_TIMER})`,
     why: "it is valid for 90 days",
     usually: "usually 1 s",
@@ -300,7 +300,7 @@ export async function planRenewalUpdate(reader: Reader, node: string): Promise<S
   if (files.length === 0) return [];
   const title = `update ${RENEWAL_TIMER} and its services to this release`;
   const update = (host: Host) => installRenewal(host, files, []).then(() => "updated");
-  return [{ name: "renewal", title, usually: "usually 1 s", do: update }];
+  return [{ name: "renewal", isSupporting: true, title, usually: "usually 1 s", do: update }];
 }
 
 /** Whether any of the renewal units is installed. */

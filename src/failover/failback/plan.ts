@@ -1,5 +1,6 @@
 /** Plans an ordinary failback: the migrations to all original nodes, merged into the guests' start order. */
 
+import { linesOf } from "../../host/plan.ts";
 import type { Cluster } from "../../cluster/cluster.ts";
 import { clock } from "../../host/clock.ts";
 import type { Step } from "../../host/step.ts";
@@ -63,7 +64,7 @@ export async function planFailback(
   return {
     before: plans.flatMap(({ before }) => before),
     after: plans.flatMap(({ after }) => after),
-    losses: [...new Set(plans.flatMap(({ losses }) => losses))],
+    losses: [...new Set(plans.flatMap(({ losses }) => linesOf(losses)))],
     moves,
     staying: [...found.flatMap(({ staying }) => staying), ...syncing],
   };

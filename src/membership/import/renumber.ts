@@ -44,7 +44,7 @@ export function renumberGuests(node: string, renumberings: readonly Renumbering[
     .map(({ tool, from, to }) => `${formatGuest({ tool, id: from })} -> ${to}`)
     .join(", ");
   return {
-    name: "renumber",
+    name: "renumber", code: "renumber-guests",
     title: `assign new VMIDs and rename the disks: ${list}`,
     why: "VMIDs must be unique in a cluster; existing backups keep the old VMID",
     usually: "usually 5 s per guest",

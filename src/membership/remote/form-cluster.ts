@@ -92,11 +92,13 @@ async function createCluster(controller: Controller, hosts: readonly InTailnet[]
     const flags = [...controller.options.flags, "--create", ...without];
     const end = await planOn(controller, one, "planning", flags);
     if (!end) continue;
-    const isKnown = (line: string) =>
-      line.startsWith("Without ") && visible.some((address) => line.includes(`(${address})`));
+    const needless = end.plans
+      .flatMap(({ notes = [] }) => notes)
+      .filter(({ code, subjects }) => code === "ignored-peer" && subjects.some((one) => visible.includes(one)))
+      .flatMap(({ lines }) => lines);
     const plans = end.plans.map((plan) => ({
       ...plan,
-      losses: plan.losses.filter((line) => !isKnown(line)),
+      losses: plan.losses.filter((line) => !needless.includes(line)),
     }));
     const isMade = await apply(controller, one, { ...end, plans }, flags, () => assertAlone(hosts));
     // A failed attempt may still have created a cluster, so no other host may try.
@@ -132,7 +134,7 @@ async function joinThrough(controller: Controller, member: InTailnet, one: InTai
   const title = `join the cluster of ${member.name}`;
   if (options.dryRun) {
     const why = "the full plan is available only after the cluster has authorized this host's SSH key";
-    ui.progress.plan(`Plan for ${one.name}`, [{ title, why }], []);
+    ui.progress.plan({ title: `Plan for ${one.name}`, steps: [{ title, why }], losses: [] });
     return controller.end(one.name, "dry run");
   }
   try {

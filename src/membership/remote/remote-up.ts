@@ -8,7 +8,6 @@ import { assertNotStopped } from "../../host/interrupt.ts";
 import { parseJson } from "../../host/json.ts";
 import { PROGRAM } from "../../host/programs.ts";
 import type { RunResult } from "../../host/run.ts";
-import type { ShownPlan } from "../../host/ui.ts";
 import { unix } from "../../host/unix-text.ts";
 
 export interface RemoteRun {
@@ -26,7 +25,7 @@ export interface RemoteRun {
 /** The result of `tailmox up --json` on a host. */
 export interface RemoteResult {
   readonly outcome: string;
-  readonly plans: readonly ShownPlan[];
+  readonly plans: readonly z.output<typeof plan>[];
   readonly warnings: readonly string[];
   /** The risks for which the host would refuse to apply its plan. */
   readonly risks?: readonly UserError[];
@@ -104,6 +103,7 @@ const plan = z.object({
   title: text,
   steps: z.array(z.object({ title: text, why: text.exactOptional() })),
   losses: z.array(text),
+  notes: z.array(z.object({ code: text, subjects: z.array(text), lines: z.array(text) })).optional(),
 });
 const problem = z.object({ code: text, what: text, likely: text, fix: text });
 const webJson = z.object({ url: text.exactOptional(), reason: text.exactOptional() });

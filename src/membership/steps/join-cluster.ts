@@ -69,7 +69,7 @@ export function joinCluster(spec: JoinSpec): Step {
   const { cluster, through, ringPosition, importedGuests } = spec;
   const nodeId = ringPosition ? ` (node ID ${ringPosition.nodeid})` : "";
   return {
-    name: `join through ${through.name}`,
+    name: `join through ${through.name}`, code: "join-cluster",
     title: `join "${cluster.name}" through ${through.name}${nodeId}${importedGuests === undefined ? "" : `, importing ${importedGuests}`}`,
     ...(ringPosition?.why !== undefined && { why: ringPosition.why }),
     usually: "usually 10-20 s",

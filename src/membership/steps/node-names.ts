@@ -27,7 +27,7 @@ export type ReachNode = (member: ClusterNode) => Promise<Host | string>;
 /** Adds this host's name to /etc/hosts on every node, and the names of all nodes on this host. */
 export function updateNodeNames(spec: NodeNamesSpec): Step {
   return {
-    name: "node names",
+    name: "node names", isSupporting: true,
     title: `add ${spec.node} to /etc/hosts on ${spec.lackedBy?.join(", ") ?? "the other nodes"}`,
     usually: "usually 2-5 s",
     check: async () => spec.lackedBy?.length === 0,

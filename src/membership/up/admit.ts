@@ -98,7 +98,7 @@ export async function findApplicant(
         await agreed(plan, options, ui);
         return applicant;
       }
-      progress.plan(plan.title, plan.steps, plan.losses);
+      progress.plan(plan);
       if (await ask.goOn(`Authorize ${applicant.name} to join?`)) return applicant;
       refused.add(applicant.address);
       phase = progress.phase(

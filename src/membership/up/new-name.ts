@@ -1,5 +1,6 @@
 /** Decides whether this host gets another name before it becomes a node. src/membership/rename/ makes the change. */
 
+import { linesOf, type StepCode } from "../../host/plan.ts";
 import { readHosts } from "../../cluster/access/hosts-steps.ts";
 import { resolveIn } from "../../cluster/hosts-file.ts";
 import { type Called, findPeer } from "../../cluster/peers.ts";
@@ -95,10 +96,11 @@ export async function withRename(plan: Plan, { host, rename, options }: UpContex
 
 /** Whether the plan after a rename has no consequence that the owner has not accepted before it. */
 export function isCoveredBy(accepted: Plan | undefined, plan: Plan): boolean {
+  const weighty: StepCode[] = ["renumber-guests", "join-cluster", "create-cluster"];
   const consequences = ({ steps, losses, risks = [] }: Plan) => [
-    ...steps.filter(({ name }) => /^(?:renumber|join|create)/.test(name)).map(({ name }) => name),
-    ...steps.filter(({ name }) => name === "certificate").map(({ title }) => title),
-    ...losses,
+    ...steps.filter(({ code }) => code && weighty.includes(code)).map(({ name }) => name),
+    ...steps.filter(({ code }) => code === "certificate").map(({ title }) => title),
+    ...linesOf(losses),
     ...risks.map(({ message }) => message),
   ];
   return accepted !== undefined && consequences(plan).every((one) => consequences(accepted).includes(one));

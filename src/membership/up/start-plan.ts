@@ -114,7 +114,7 @@ function storeStep(hosts: readonly ChangedHost[], member: Host, mode: StartMode)
 
 function installStep(hosts: readonly ChangedHost[]): Step {
   return {
-    name: "guests at boot",
+    name: "guests at boot", isSupporting: true,
     title: `install tailmox and ${START_UNIT} on ${hosts.map(({ name }) => name).join(", ")}`,
     why: 'it starts guests with "Start at boot" if the node boots without quorum',
     usually: "usually 3 s",

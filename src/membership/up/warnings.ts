@@ -1,3 +1,4 @@
+import type { Loss, Note } from "../../host/plan.ts";
 import { isIPv4 } from "node:net";
 import { readLoginProblems } from "../../cluster/access/root-login.ts";
 import type { HostsEntry } from "../../cluster/hosts-file.ts";
@@ -24,7 +25,7 @@ export async function consequencesOf(
   decision: Decision,
   merge: Merge | undefined,
   guests: string | undefined,
-): Promise<string[]> {
+): Promise<Loss[]> {
   if (decision.kind !== "create" && decision.kind !== "join") return [];
   const login = await loginWarnings(host, self);
   if (decision.kind === "create") return [...decision.without.map(ignoredPeer), ...login, MEMBERSHIP];
@@ -135,16 +136,17 @@ const MEMBERSHIP =
   "A node that cannot reach a majority of the cluster has no quorum: it cannot change /etc/pve, and " +
   "after a reboot it starts only the guests that the setting start-without-quorum covers.";
 
-function ignoredPeer({ name, address, verdict, obstacles }: Peer): string {
+function ignoredPeer({ name, address, verdict, obstacles }: Peer): Note {
   const seen = (verdict.kind === "unknown" ? verdict.tried : obstacles.map(({ what }) => what)).map(
     (message) =>
       // ssh ends its messages with a full stop.
       message.replace(/\.$/, ""),
   );
-  return (
+  const line = (
     `Without ${name} (${address}), as requested: ${seen.join("; ")}. If that host is already in a cluster, ` +
     "you will have two separate clusters."
   );
+  return { code: "ignored-peer", subjects: [address], lines: [line] };
 }
 
 /** Names a key by its comment, or else by its type and its last characters. */

@@ -1,5 +1,6 @@
 /** Says in the plan of automatic replication how full each pool will be, and about how much history fits. */
 
+import type { Loss, Note } from "../../host/plan.ts";
 import { dirname } from "node:path/posix";
 import { capacityAfter, poolTitle, snapshotNeeds } from "../../cluster/storages/space.ts";
 import { counted, size } from "../../format.ts";
@@ -50,26 +51,40 @@ export function outlookOf(planned: readonly PlannedSync[], { config, settings }:
   });
 }
 
-export function outlookLines(pools: readonly PoolOutlook[]): string[] {
+export function outlookNotes(pools: readonly PoolOutlook[]): Loss[] {
   if (pools.length === 0) return [];
   const rows = pools.map((one) => {
     const { node, pool, freeBytes, totalBytes, historyDays } = one;
     const percent = Math.round(100 * (1 - freeBytes / totalBytes));
-    const alert = roomBefore(one, "alert") < 0 ? ", which raises an alert" : "";
+    const alert = raisesAlert(one) ? ", which raises an alert" : "";
     const history = historyDays === null ? "" : `, with room for ${amountOf(historyDays)}`;
     return `   ${poolTitle(node, { name: pool })} (${size(totalBytes)}) will be ${percent} % full${alert}${history}`;
   });
   const assumption =
     `That assumes that the guests overwrite ${100 * ASSUMED_CHURN} % of their data each day. Older restore points give way ` +
     `when a pool is ${percentOf("history")} % full, and tailmox replicate shows how much history each guest has.`;
+  const note: Note = {
+    code: "pool-outlook",
+    subjects: pools.map((one) => {
+      const lacksHistory = one.historyDays !== null && one.historyDays < FEW_DAYS;
+      return `${one.node} ${one.pool}${raisesAlert(one) ? " alert" : ""}${lacksHistory ? " no-history" : ""}`;
+    }),
+    bytes: pools.map(({ totalBytes, freeBytes }) => totalBytes - freeBytes),
+    lines: ["After the initial sync:", ...rows],
+  };
   return [
-    "After the initial sync:",
-    ...rows,
+    note,
     ...(pools.some(({ historyDays }) => historyDays !== null) ? [assumption] : []),
   ];
 }
 
+function raisesAlert(pool: PoolOutlook): boolean {
+  return roomBefore(pool, "alert") < 0;
+}
+
+const FEW_DAYS = 2;
+
 function amountOf(days: number): string {
-  if (days < 2) return "hardly any history";
+  if (days < FEW_DAYS) return "hardly any history";
   return `${days > 365 ? "more than a year" : `up to about ${counted(days, "day")}`} of history`;
 }

@@ -11,6 +11,7 @@
  * job needs "Skip replication" on one of its disks.
  */
 
+import { linesOf } from "../../host/plan.ts";
 import type { Cluster } from "../../cluster/cluster.ts";
 import { readClusterFacts } from "../../cluster/guests/cluster-facts.ts";
 import {
@@ -47,7 +48,7 @@ export const replicationPart: Part = {
   id: REPLICATION_PART,
   title: "replication",
   settings: [AUTO_REPLICATE, REPLICATE_THIN, REPLICATE_SCHEDULE, REPLICATE_RATE, REPLICATE_WINDOW],
-  preview: async ({ cluster, settings }, before) => (await previewAuto(cluster, settings, before)).lines,
+  preview: async ({ cluster, settings }, before) => linesOf((await previewAuto(cluster, settings, before)).losses),
   async plan({ cluster, node, settings }) {
     // A job is created before it is recorded, so in this order a new job is never taken for a deleted one.
     const records = await readRecords(cluster.here);

@@ -1,5 +1,6 @@
 /** Says what automatic replication would do on every node, for the plans of `replicate --auto` and `config set`. */
 
+import type { Loss, Note } from "../../host/plan.ts";
 import type { Cluster } from "../../cluster/cluster.ts";
 import { NO_REPLICA_TAG, readRecords } from "../../cluster/replicas/remembered.ts";
 import { UserError } from "../../errors.ts";
@@ -14,14 +15,14 @@ import { GIVE_UP_NOTE } from "../../storage/thin/part.ts";
 import { offloadWarnings } from "../../tailnet/cli/offload.ts";
 import { leftOutLines } from "../left-out.ts";
 import { describeTransfer, type PlannedSync, syncNotes } from "../plan.ts";
-import { outlookLines, outlookOf, type PoolOutlook } from "./outlook.ts";
+import { outlookNotes, outlookOf, type PoolOutlook } from "./outlook.ts";
 import { isWanted, placeReplicas, RATE_ADVICE } from "./place.ts";
 import { because, fixesOf, reasonsOf } from "./problems.ts";
 import { surveyNode } from "./survey.ts";
 import type { Target } from "./target.ts";
 
 interface Preview {
-  readonly lines: readonly string[];
+  readonly losses: readonly Loss[];
   readonly planned: readonly PlannedSync[];
   readonly skipped: readonly Skipped[];
   readonly pools: readonly PoolOutlook[];
@@ -40,7 +41,7 @@ export async function previewAuto(cluster: Cluster, settings: Settings, before: 
   const ofThin = optsIn ? [WITH_THIN, GIVE_UP_NOTE] : [];
   if (!settings.get(AUTO_REPLICATE))
     return {
-      lines: before.peek(AUTO_REPLICATE) ? [SWITCHED_OFF] : ofThin,
+      losses: before.peek(AUTO_REPLICATE) ? [SWITCHED_OFF] : ofThin,
       planned: [],
       skipped: [],
       pools: [],
@@ -79,9 +80,9 @@ export async function previewAuto(cluster: Cluster, settings: Settings, before: 
     }
   }
   const pools = outlookOf(planned, view);
-  const lines = [
-    ...plannedLines(planned),
-    ...outlookLines(pools),
+  const losses = [
+    ...transferNotes(planned),
+    ...outlookNotes(pools),
     ...(await leftOutLines(planned.map(({ facts }) => facts))),
     ...skipSteps(planned.map(({ facts }) => facts.guest.plan)).map(
       ({ title }) => `For Proxmox's replication, tailmox will ${title}.`,
@@ -93,7 +94,7 @@ export async function previewAuto(cluster: Cluster, settings: Settings, before: 
     `New guests follow within 5 min, unless they have the tag ${NO_REPLICA_TAG}.`,
     ...(view.config.jobs.length > 0 ? [EXISTING_JOBS] : []),
   ];
-  return { lines, planned, skipped, pools };
+  return { losses, planned, skipped, pools };
 }
 
 const SWITCHED_OFF =
@@ -103,12 +104,17 @@ const WITH_THIN =
 const EXISTING_JOBS =
   "Existing jobs keep their targets, schedules and rates. To change one: tailmox replicate VMID NODE --schedule WHEN";
 
-function plannedLines(planned: readonly PlannedSync[]): string[] {
+function transferNotes(planned: readonly PlannedSync[]): Note[] {
   const links = Map.groupBy(planned, ({ facts }) => `${facts.source.name} ${facts.target.name}`);
-  return [...links.values()].flatMap((own) => [
-    `Send ${describeTransfer(own)}`,
-    ...own.map(({ facts, sync }) => `   ${facts.guest.title}: ${size(sync.leftBytes)}`),
-  ]);
+  return [...links].map(([link, own]) => ({
+    code: "initial-sync",
+    subjects: own.map(({ facts, sync }) => `${facts.guest.id} ${link} ${sync.only ?? "always"}`),
+    bytes: own.map(({ sync }) => sync.leftBytes),
+    lines: [
+      `Send ${describeTransfer(own)}`,
+      ...own.map(({ facts, sync }) => `   ${facts.guest.title}: ${size(sync.leftBytes)}`),
+    ],
+  }));
 }
 
 function skippedLines(skipped: readonly Skipped[]): string[] {

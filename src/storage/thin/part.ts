@@ -27,6 +27,7 @@ export const THIN_SERVICE: Service = {
 export const thinPart: RequestedPart = {
   id: "thin",
   title: "the replication of LVM-thin",
+  stepName: "replication of LVM-thin",
   isLocal: true,
   unit: THIN_SERVICE.unit,
   why: "it runs the jobs, and deletes tailmox's own snapshots before they can fill a thin pool",

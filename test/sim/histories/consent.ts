@@ -1,3 +1,4 @@
+import { linesBelow } from "../../../src/host/plan.ts";
 import { basename } from "node:path";
 import type { Ui } from "../../../src/host/ui.ts";
 import type { Invocation } from "./commands.ts";
@@ -5,8 +6,8 @@ import type { Setup } from "./setup.ts";
 
 /** Notes what the owner chooses and gives up with each plan. Nothing is excused that the plan does not name. */
 export function watchPlans<T extends Ui>(setup: Setup, invocation: Invocation, ui: T): T {
-  const plan: Ui["progress"]["plan"] = (title, steps, losses) => {
-    const text = [title, ...steps.map((step) => step.title), ...losses].join("\n");
+  const plan: Ui["progress"]["plan"] = (shown) => {
+    const text = [shown.title, ...shown.steps.map((step) => step.title), ...linesBelow(shown)].join("\n");
     setup.sim.log.push(`(plan) ${text.replaceAll("\n", "\n(plan)   ")}`);
     accept(setup, invocation, text);
   };

@@ -1,3 +1,4 @@
+import { linesOf } from "../../../src/host/plan.ts";
 import { expect, test } from "bun:test";
 import { planStarts, readSurvey } from "../../../src/failover/plan/place.ts";
 import { planMigrations } from "../../../src/migrate/migrate.ts";
@@ -32,7 +33,7 @@ test.each([
       planMigrations(cluster, (await findMigrations(cluster, request)).migrations, request),
     );
     expect(later).toHaveLength(1 - replicas.length);
-    expect(devicesIn(losses)).toEqual(["/dev/dri", "/dev/nvidia0"]);
+    expect(devicesIn(linesOf(losses))).toEqual(["/dev/dri", "/dev/nvidia0"]);
   }),
 );
 

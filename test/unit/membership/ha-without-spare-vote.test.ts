@@ -1,3 +1,4 @@
+import { linesOf, linesBelow, type ShownPlan } from "../../../src/host/plan.ts";
 import { describe, expect, test } from "bun:test";
 import { openCluster } from "../../../src/cluster/cluster.ts";
 import type { InspectedNode } from "../../../src/cluster/inspection/inspected.ts";
@@ -72,7 +73,7 @@ async function warningsOf(command: (ui: ReturnType<typeof uiFor>) => Promise<unk
 }
 
 function uiFor(shown: string[]) {
-  const plan = (_: string, __: unknown, below: readonly string[]) => void shown.push(...below);
+  const plan = (one: ShownPlan) => void shown.push(...linesBelow(one));
   return { progress: { ...silentProgress, plan }, journal: noJournal, ask: undefined, gate: closedGate };
 }
 
@@ -133,7 +134,7 @@ describe("a plan warns before HA is left without a spare vote", () => {
         Omit<Partition, "members">
       > as Partition;
       const missing = ["pve3", "pve4"].map((name) => ({ name }));
-      return planForcedQuorum(side, missing, "/backup").losses.filter((line) => line.startsWith("!! HA"));
+      return linesOf(planForcedQuorum(side, missing, "/backup").losses).filter((line) => line.startsWith("!! HA"));
     };
     expect(recover(["pve1", "pve2"])).toEqual(about("pve1 or pve2"));
     expect(recover(["pve1"])).toEqual([]);

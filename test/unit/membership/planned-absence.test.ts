@@ -1,3 +1,4 @@
+import { linesBelow, type ShownPlan } from "../../../src/host/plan.ts";
 import { expect, test } from "bun:test";
 import { openCluster } from "../../../src/cluster/cluster.ts";
 import { openGate } from "../../../src/host/gate.ts";
@@ -30,7 +31,7 @@ function five(noted?: string, files: Readonly<Record<string, string>> = {}) {
   const shown: string[] = [];
   const progress = {
     ...silentProgress,
-    plan: (_: string, __: unknown, below: readonly string[]) => void shown.push(...below),
+    plan: (plan: ShownPlan) => void shown.push(...linesBelow(plan)),
   };
   const here = openHost(fake.transport, openGate(noJournal), noJournal);
   const set = (nodes: readonly string[], undo = false) =>

@@ -1,3 +1,4 @@
+import { linesBelow } from "../../../src/host/plan.ts";
 import { describe, expect, test } from "bun:test";
 import { statusLines } from "../../../src/commands/status.ts";
 import { diagnose } from "../../../src/health/diagnose.ts";
@@ -118,7 +119,7 @@ test("the plan says that waiting for quorum no longer keeps a guest from running
     await sim.run("pve1", (cluster, ui) =>
       choose("home")(cluster, {
         ...ui,
-        progress: { ...ui.progress, plan: (_, __, losses) => void shown.push(...losses) },
+        progress: { ...ui.progress, plan: (plan) => void shown.push(...linesBelow(plan)) },
       }),
     );
     expect(shown.join()).toMatch(/both sites.*tailmox-wait-for-quorum.*HA is in use/);

@@ -1,3 +1,4 @@
+import { linesBelow } from "../../../../src/host/plan.ts";
 import { afterEach, beforeEach, describe, expect, mock, spyOn, test } from "bun:test";
 import * as webInterface from "../../../../src/cluster/access/web-interface.ts";
 import { problemsOf, UserError } from "../../../../src/errors.ts";
@@ -47,7 +48,7 @@ const shown =
     const lines: string[] = [];
     const progress: typeof ui.progress = {
       ...ui.progress,
-      plan: (_, steps, losses) => void lines.push(...steps.map(({ title }) => title), ...losses),
+      plan: (plan) => void lines.push(...plan.steps.map(({ title }) => title), ...linesBelow(plan)),
       note: (...more) => void lines.push(...more),
     };
     await work(cluster, { ...ui, progress });

@@ -1,3 +1,4 @@
+import { linesBelow, type ShownPlan } from "../../../../src/host/plan.ts";
 import { expect, test } from "bun:test";
 import { openCluster } from "../../../../src/cluster/cluster.ts";
 import { closedGate, type Gate, openGate } from "../../../../src/host/gate.ts";
@@ -98,8 +99,7 @@ function remove(options: RemoveOptions, answers: Answers = {}, plan: string[] = 
   const gate: Gate = options.dryRun ? closedGate : openGate(noJournal);
   const progress = {
     ...silentProgress,
-    plan: (_: string, steps: readonly { title: string }[], losses: readonly string[]) =>
-      void plan.push(...steps.map(({ title }) => title), ...losses),
+    plan: (shown: ShownPlan) => void plan.push(...shown.steps.map(({ title }) => title), ...linesBelow(shown)),
   };
   const ui = { progress, journal: noJournal, ask: undefined, gate };
   return {

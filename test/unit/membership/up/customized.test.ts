@@ -1,3 +1,4 @@
+import { linesBelow } from "../../../../src/host/plan.ts";
 import { expect, test } from "bun:test";
 import { diagnoseCluster } from "../../../../src/health/doctor.ts";
 import { HOSTS_TEMPLATE } from "../../../../src/host/cloud-init.ts";
@@ -37,7 +38,7 @@ test("a join keeps root's second factor, and its plan names the files that it dr
     await sim.run("pve2", (cluster, ui) =>
       upWork(sim, { ...JOIN, yes: true })(cluster, {
         ...ui,
-        progress: { ...ui.progress, plan: (_, __, lines) => void losses.push(...lines) },
+        progress: { ...ui.progress, plan: (plan) => void losses.push(...linesBelow(plan)) },
       }),
     );
     expectCluster(sim, "pve1", "pve2");

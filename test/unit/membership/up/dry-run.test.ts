@@ -87,7 +87,7 @@ async function run(host: FakeHost, options: UpOptions, notes: string[] = []): Pr
   const progress: Progress = {
     ...silentProgress,
     note: (...lines) => notes.push(...lines),
-    plan: (_, steps) => titles.push(...steps.map(({ title }) => title)),
+    plan: ({ steps }) => titles.push(...steps.map(({ title }) => title)),
   };
   const gate = options.dryRun ? closedGate : openGate(noJournal);
   await up(openHost(host.transport, gate, noJournal), options, {

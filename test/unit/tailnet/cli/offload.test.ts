@@ -1,3 +1,4 @@
+import { linesOf } from "../../../../src/host/plan.ts";
 import { expect, test } from "bun:test";
 import type { Cluster } from "../../../../src/cluster/cluster.ts";
 import { diagnoseCluster } from "../../../../src/health/doctor.ts";
@@ -67,7 +68,7 @@ const PLANS: Record<string, (cluster: Cluster, ui: Ui) => Promise<unknown>> = {
   async migrate(cluster, { progress }) {
     const request = requestOf({ limitMbit: 20 });
     const { migrations } = await findMigrations(cluster, request);
-    progress.note(...(await planMigrations(cluster, migrations, request)).losses);
+    progress.note(...linesOf((await planMigrations(cluster, migrations, request)).losses));
   },
   "bandwidth measure": async (cluster, ui) =>
     measureRates(cluster, await readBandwidthFacts(cluster), undefined, DRY, ui),

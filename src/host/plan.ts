@@ -1,0 +1,82 @@
+/**
+ * A plan as the owner is shown it. Whatever code has to recognize in a plan has a code or a field here, so that any
+ * sentence can be reworded without changing what tailmox does.
+ */
+
+import type { UserError } from "../errors.ts";
+
+export interface ShownPlan {
+  /** The command that applies the plan. The default is "up". */
+  readonly command?: string;
+  readonly title: string;
+  readonly steps: readonly PlannedStep[];
+  /** A sentence about how the cluster will perform afterwards. */
+  readonly forecast?: string | undefined;
+  /** What the user loses by applying the plan. */
+  readonly losses: readonly Loss[];
+  /** The risks that have not been accepted. The user must type "yes" for them, and --yes is not enough. */
+  readonly risks?: readonly UserError[];
+  /** The default is "Continue?". */
+  readonly question?: string;
+}
+
+export interface PlannedStep {
+  /** Its line in the plan. */
+  readonly title: string;
+  /** The reason for the step, unless the title makes that clear. */
+  readonly why?: string;
+  readonly code?: StepCode;
+  /** It only serves another step, so `tailmox setup` lists it in the log and not on the terminal. */
+  readonly isSupporting?: boolean;
+  /** The title in `tailmox setup`, which avoids the names of files and services. */
+  readonly plainTitle?: string;
+}
+
+/** The steps that an earlier consent can cover (src/setup/one-plan.ts, src/membership/up/new-name.ts). */
+export type StepCode =
+  | "certificate"
+  | "create-cluster"
+  | "enable-network"
+  | "join-cluster"
+  | "record-left-out"
+  | "renumber-guests"
+  | "set-votes"
+  | "start-monitor"
+  | "store-settings"
+  | "test-guest";
+
+/** A line below the steps, or lines that code has to recognize. */
+export type Loss = string | Note;
+
+export interface Note {
+  readonly code: "ignored-peer" | "initial-sync" | "pool-outlook" | "sync-schedule";
+  /** What the lines are about. Two notes with the same code and subjects may differ only in their estimates. */
+  readonly subjects: readonly string[];
+  /** The estimated amounts of data, in the order of the subjects to which they belong. */
+  readonly bytes?: readonly number[];
+  readonly lines: readonly string[];
+}
+
+/** The forecast and the losses of a plan, without its risks. */
+export function lossesOf({ forecast, losses }: ShownPlan): Loss[] {
+  return forecast === undefined ? [...losses] : [forecast, ...losses];
+}
+
+export function linesOf(losses: readonly Loss[]): string[] {
+  return losses.flatMap((loss) => (typeof loss === "string" ? loss : loss.lines));
+}
+
+/** All the lines below the steps of a plan. */
+export function linesBelow(plan: ShownPlan): string[] {
+  return [...linesOf(lossesOf(plan)), ...(plan.risks ?? []).map(({ message }) => `!! ${message}.`)];
+}
+
+/** A plan in the `--json` of a dry run. `notes` repeats those of the `losses` that have a code. */
+export function planJson(plan: ShownPlan) {
+  return {
+    title: plan.title,
+    steps: plan.steps.map(({ title, why }) => ({ title, ...(why !== undefined && { why }) })),
+    losses: linesBelow(plan),
+    notes: plan.losses.filter((loss) => typeof loss !== "string"),
+  };
+}
