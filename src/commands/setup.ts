@@ -1,3 +1,4 @@
+import { asSetup } from "../host/advised.ts";
 import { z } from "zod";
 import { typedCommand } from "../cli/argv.ts";
 import { defineCommand, type Flags, type Given, readFlags } from "../cli/command.ts";
@@ -19,7 +20,6 @@ import { RISKS } from "../membership/up/types.ts";
 import { parseWebhooks } from "../monitor/index.ts";
 import { readLocalNode } from "../pve/node.ts";
 import { type ClusterStatus, isAlone, type Membership } from "../pve/types.ts";
-import { forSetup, withSetupAdvice } from "../setup/advice.ts";
 import { protectionAfterJoin } from "../setup/before-join.ts";
 import { briefProgress } from "../setup/brief.ts";
 import { REPLACE_POOL } from "../setup/disks.ts";
@@ -115,9 +115,7 @@ Examples:
         ? undefined
         : parseWebhooks(await readSecretFile(flags.webhookFile, "--webhook-file"));
     return changeHere("tailmox setup", flags, (context) =>
-      setUp(flags, { authKey, passwords, webhooks }, context).catch((error: unknown) => {
-        throw error instanceof UserError ? forSetup(error) : error;
-      }),
+      asSetup(() => setUp(flags, { authKey, passwords, webhooks }, context)),
     );
   },
 });
@@ -130,7 +128,7 @@ interface Secrets {
 
 async function setUp(flags: SetupFlags, secrets: Secrets, given: CommandContext): Promise<Done> {
   const guide = flags.yes || flags.dryRun ? undefined : given.guide;
-  const progress = withSetupAdvice(flags.dryRun ? given.progress : briefProgress(given));
+  const progress = flags.dryRun ? given.progress : briefProgress(given);
   const context = { ...given, progress, guide, ask: given.guide };
   const { host, screen } = context;
   const say = (...lines: readonly string[]) => screen.say(lines.join("\n"));

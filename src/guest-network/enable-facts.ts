@@ -1,5 +1,6 @@
 /** Everything that `tailmox network enable` reads before its plan. Nothing here changes a node. */
 
+import { advised } from "../host/advised.ts";
 import type { Cluster } from "../cluster/cluster.ts";
 import { dropsTunnel } from "../cluster/guest-network/facts.ts";
 import { readIsolatedGuests } from "../cluster/guest-network/isolated.ts";
@@ -167,7 +168,7 @@ export async function checkNode(
   const obstacles = [
     address === undefined && {
       what: `${name} is not connected to the tailnet`,
-      fix: `run tailmox up on ${name}`,
+      fix: `run ${advised("up")} on ${name}`,
     },
     taken !== undefined && {
       what: `${name} has an interface ${taken} in /etc/network/interfaces, and tailmox needs that name for a bridge`,

@@ -3,6 +3,7 @@
  * quorum alone. The votes in corosync.conf are the only record of the choice.
  */
 
+import { advised } from "../host/advised.ts";
 import type { Cluster } from "../cluster/cluster.ts";
 import { withShownLock } from "../cluster/shown-lock.ts";
 import { type Sites, siteWith } from "../cluster/sites/sites.ts";
@@ -82,7 +83,7 @@ async function planPrimarySite(cluster: Cluster, wanted: string | undefined): Pr
   if (qdevice?.nodes === members.length) {
     throw new UserError("E_USAGE", `the QDevice at ${qdevice.address} is only set aside`, {
       likely: "a cluster has either a QDevice or a primary site",
-      fix: "put it back with tailmox up. Or run tailmox qdevice remove, and then the same command again",
+      fix: `put it back with ${advised("up")}. Or run tailmox qdevice remove, and then the same command again`,
     });
   }
   const hosts = await cluster.nodes(members.map(({ name, link0 }) => ({ name, address: link0 })));

@@ -1,3 +1,4 @@
+import { advised } from "../host/advised.ts";
 import { readMembership } from "../cluster/membership.ts";
 import { UserError } from "../errors.ts";
 import { MONITOR_HTTPS_PORT, serveHttps } from "../health/dashboard-address.ts";
@@ -47,8 +48,8 @@ export async function readDashboard(host: Host): Promise<Dashboard> {
   ]);
   if (membership.kind !== "member") {
     throw new UserError("E_NO_CLUSTER", `${node} is not in a cluster`, {
-      likely: "tailmox up has not been run on this host yet",
-      fix: "run tailmox up on this host",
+      likely: `${advised("up")} has not been run on this host yet`,
+      fix: `run ${advised("up")} on this host`,
     });
   }
   const address = membership.cluster.members.find(({ name }) => name === node)?.link0 ?? "";

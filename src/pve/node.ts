@@ -1,3 +1,4 @@
+import { advised } from "../host/advised.ts";
 import { z } from "zod";
 import { UserError } from "../errors.ts";
 import type { Reader } from "../host/host.ts";
@@ -60,7 +61,7 @@ function badName(name: string): UserError {
   return new UserError("E_NODE_NAME", `"${name}" cannot be a node name in a cluster`, {
     likely:
       "Proxmox allows only letters, digits and hyphens, and a node cannot be renamed once it is in a cluster",
-    fix: "run hostname NAME with a valid name, and then at once tailmox up --rename NAME, which does the rest",
+    fix: `run hostname NAME with a valid name, and then at once ${advised("up")} --rename NAME, which does the rest`,
   });
 }
 

@@ -9,6 +9,7 @@
  * - corosync/, ha/ and replication/ are what `cluster.corosync`, `cluster.ha` and `cluster.replication` are made of.
  */
 
+import { advised } from "../host/advised.ts";
 import { UserError } from "../errors.ts";
 import type { Host, Reader, SshLogin } from "../host/host.ts";
 import { rememberLast } from "../host/remember-last.ts";
@@ -132,7 +133,7 @@ export function noSuchNode({ members }: Pick<ClusterConfig, "members">, name: st
   if (members.size === 0) {
     return new UserError("E_NO_CLUSTER", "this host is not in a cluster", {
       likely: "guests can be replicated or migrated only between the nodes of a cluster",
-      fix: "tailmox up",
+      fix: advised("up"),
     });
   }
   return new UserError("E_NO_SUCH_NODE", `"${name}" is not a node of this cluster`, {

@@ -1,3 +1,4 @@
+import { advised } from "../host/advised.ts";
 import { UserError } from "../errors.ts";
 import { lastLines } from "../format.ts";
 import type { Host, Reader, Writer } from "../host/host.ts";
@@ -60,7 +61,7 @@ async function assertPublished(host: Host, node: string, address: string): Promi
     `Proxmox advertises ${seen ?? "no address"} for ${node}, not ${address}`,
     {
       likely: "another source of hostnames (nsswitch.conf, cloud-init) takes precedence over /etc/hosts",
-      fix: `check getent ahosts ${node} and journalctl -u pve-cluster, then run tailmox up again`,
+      fix: `check getent ahosts ${node} and journalctl -u pve-cluster, then run ${advised("up")} again`,
     },
   );
 }
@@ -68,7 +69,7 @@ async function assertPublished(host: Host, node: string, address: string): Promi
 const failure: Failure = (command, likely) =>
   new UserError("E_NAMES_FAILED", `${command} failed`, {
     likely,
-    fix: "check systemctl status pve-cluster and journalctl -u pve-cluster, then run tailmox up again",
+    fix: `check systemctl status pve-cluster and journalctl -u pve-cluster, then run ${advised("up")} again`,
   });
 
 /**

@@ -1,3 +1,4 @@
+import { advised } from "../host/advised.ts";
 import { UserError } from "../errors.ts";
 import { lastLines } from "../format.ts";
 import type { Argv, Host, Reader, Writer } from "../host/host.ts";
@@ -141,7 +142,7 @@ async function listedAs(writer: Writer, { name, address }: ListedNode): Promise<
   if (!entry || link0 === address) return entry?.name;
   throw new UserError("E_DELNODE", `${writer.name} lists a different host as ${name}; nothing was removed`, {
     likely: `that node has the address ${link0}, not ${address}: two hosts have the same name`,
-    fix: "on the host that is not in the cluster, run tailmox up again, which offers to rename it",
+    fix: `on the host that is not in the cluster, run ${advised("up")} again, which offers to rename it`,
   });
 }
 

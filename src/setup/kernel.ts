@@ -3,7 +3,7 @@
  * be replicated, and its reboot is simplest before it has another node.
  */
 
-import { obstacleOf, reasonOf, UserError } from "../errors.ts";
+import { obstacleOf, reasonOf } from "../errors.ts";
 import { formatGuests } from "../format.ts";
 import type { Host } from "../host/host.ts";
 import { applySteps, type Step } from "../host/step.ts";
@@ -11,7 +11,6 @@ import { isMeantToRun } from "../pve/guests/guest.ts";
 import { kernelObstacles } from "../storage/thin/kernel.ts";
 import { isSafeForThin } from "../storage-tools/lvm/support.ts";
 import { kernelOfNextBoot, readKernels, rebootStep, updateSteps } from "../upgrade/index.ts";
-import { forSetup } from "./advice.ts";
 import type { Setup } from "./stage.ts";
 
 /** Either ends the run. */
@@ -53,10 +52,7 @@ export async function offerKernel(context: Context): Promise<KernelOutcome | und
   if (choice === "never") return goOn();
 
   const all = choice === "now" ? [...steps, reboot] : steps;
-  const apply = (some: readonly Step[]) =>
-    applySteps(host, some, ui.progress, all).catch((error: unknown) => {
-      throw error instanceof UserError ? forSetup(error, /\btailmox upgrade\b/g) : error;
-    });
+  const apply = (some: readonly Step[]) => applySteps(host, some, ui.progress, all);
   await apply(steps);
   if (!(await bootsSafeKernel(host)))
     return goOn(`!! The updates have brought no kernel with the fix, so ${host.name} needs no reboot yet.`);

@@ -6,7 +6,6 @@
 import { detailsOf, obstacleOf, reasonOf, UserError } from "../errors.ts";
 import { wrap } from "../format.ts";
 import { agreed, type Guide } from "../host/ui.ts";
-import { forSetup } from "./advice.ts";
 import { alertsStage } from "./alerts.ts";
 import { backupsStage } from "./backups.ts";
 import { disksStage } from "./disks.ts";
@@ -200,10 +199,9 @@ async function attempt(
     if (!ui.ask) throw error;
     return ui.progress.note("Skipped.");
   }
-  const own = forSetup(error);
-  ui.journal.write({ event: "line", stage: stage.id, code: own.code, error: reasonOf(own) });
-  setup.fail(own);
-  failures.set(stage.id, own);
+  ui.journal.write({ event: "line", stage: stage.id, code: error.code, error: reasonOf(error) });
+  setup.fail(error);
+  failures.set(stage.id, error);
 }
 
 export function overviewLines(reports: readonly StageReport[]): string[] {

@@ -1,3 +1,4 @@
+import { advised } from "../host/advised.ts";
 import { UserError } from "../errors.ts";
 import { lastLines } from "../format.ts";
 import { clock } from "../host/clock.ts";
@@ -18,7 +19,7 @@ export function installUpdates(
   onProgress: (message: string) => void,
 ): Promise<void> {
   const args = ["dist-upgrade", ...(fixBroken ? ["--fix-broken"] : [])];
-  return runApt(host, { args, updateFlags: [], again: "tailmox upgrade" }, onProgress);
+  return runApt(host, { args, updateFlags: [], again: advised("upgrade") }, onProgress);
 }
 
 interface AptJob {

@@ -3,6 +3,7 @@
  * without the first pin the default would be the newest kernel, and a power cycle would change nothing. Both pins are
  * removed once the node is back in the cluster (docs/dev/facts/proxmox.md#reboots).
  */
+import { advised } from "../host/advised.ts";
 import { UserError } from "../errors.ts";
 import { type BootChoice, NEXT_BOOT_PIN, readBootChoices, UNPIN } from "../host/boot-choice.ts";
 import type { Host, Reader, Writer } from "../host/host.ts";
@@ -114,5 +115,5 @@ function bootTool(writer: Writer, ...args: string[]): Promise<unknown> {
 const failure: Failure = (command, likely) =>
   new UserError("E_UPGRADE", `${command} failed`, {
     likely,
-    fix: "on the node that is being upgraded: proxmox-boot-tool status; then run tailmox upgrade again",
+    fix: `on the node that is being upgraded: proxmox-boot-tool status; then run ${advised("upgrade")} again`,
   });

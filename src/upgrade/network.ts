@@ -1,5 +1,6 @@
 /** Decides whether a node will reach the cluster again after a reboot (docs/dev/facts/proxmox.md#reboots). */
 
+import { advised } from "../host/advised.ts";
 import type { InspectedCluster } from "../cluster/inspection/inspected.ts";
 import { inspectedSiteOf } from "../cluster/inspection/sites.ts";
 import { UserError } from "../errors.ts";
@@ -21,7 +22,7 @@ export async function assertNoPendingNetwork(host: Reader): Promise<void> {
     likely: `a reboot would apply ${INTERFACES}.new, and a mistake in it would lock you out`,
     fix:
       `on ${host.name}, set them aside: mv ${INTERFACES}.new /root/; or apply them in the web interface ` +
-      "(System, Network) while you can reach the console. Then run tailmox upgrade again",
+      `(System, Network) while you can reach the console. Then run ${advised("upgrade")} again`,
   });
 }
 

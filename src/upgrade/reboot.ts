@@ -4,6 +4,7 @@
  * the user presses Ctrl-C, the guests are started again and the node stays up.
  */
 
+import { advised } from "../host/advised.ts";
 import { activitiesOf } from "../activity/activity.ts";
 import { readActivityFacts } from "../activity/read.ts";
 import { hindranceTo, refuseFor } from "../activity/rules.ts";
@@ -129,7 +130,7 @@ async function assertAtRest(cluster: Cluster, { name }: Host, running: readonly 
   for (const guest of running) {
     const busy = hindranceTo("reboot", guest, activitiesOf(facts, guest));
     const what = `${name} was updated but not rebooted, because ${guest.title} is locked or busy`;
-    refuseFor(busy && { ...busy, fix: `${busy.fix}. Then run tailmox upgrade again` }, "E_UPGRADE", what);
+    refuseFor(busy && { ...busy, fix: `${busy.fix}. Then run ${advised("upgrade")} again` }, "E_UPGRADE", what);
   }
 }
 
@@ -141,7 +142,7 @@ function assertAllStopped({ name }: Host, running: readonly GuestSetup[]): void 
     `${name} was not rebooted, because ${guests} started there in the meantime`,
     {
       likely: "HA or an administrator started or migrated a guest, and its latest changes are not replicated",
-      fix: "run tailmox upgrade again",
+      fix: `run ${advised("upgrade")} again`,
     },
   );
 }
@@ -156,7 +157,7 @@ export async function orderReboot(host: Host, isHere: boolean): Promise<void> {
   if (exitCode === 0 || (!isHere && (exitCode === 255 || exitCode === null))) return;
   throw new UserError("E_UPGRADE", `the reboot command failed on ${host.name}`, {
     likely: lastLines(stderr, 3) || "it gave no reason",
-    fix: `on ${host.name}: systemctl status; then run tailmox upgrade again`,
+    fix: `on ${host.name}: systemctl status; then run ${advised("upgrade")} again`,
   });
 }
 
@@ -184,7 +185,7 @@ async function rollBack(
   if (failures.length === 0) return cause;
   return new UserError("E_UPGRADE", `${host.name} was not rebooted, and some of its guests may be stopped`, {
     likely: [reasonOf(cause), ...failures].join("\n"),
-    fix: "tailmox status lists these guests. Run tailmox upgrade to resume and start them",
+    fix: `tailmox status lists these guests. Run ${advised("upgrade")} to resume and start them`,
     cause,
   });
 }

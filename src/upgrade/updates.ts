@@ -1,3 +1,4 @@
+import { advised } from "../host/advised.ts";
 import { UserError } from "../errors.ts";
 import { lastLines, size } from "../format.ts";
 import { parseFreeBytes } from "../host/free-space.ts";
@@ -140,7 +141,7 @@ async function assertProxmoxRepository(host: Reader, offered: readonly string[])
 }
 
 function whereRepositories({ name }: Reader): string {
-  return `in the web interface (${name}, Updates, Repositories); then run tailmox upgrade again`;
+  return `in the web interface (${name}, Updates, Repositories); then run ${advised("upgrade")} again`;
 }
 
 /** Space for dpkg's backup copies, an initramfs and logs. pmxcfs stops taking changes when its disk is full. */
@@ -184,7 +185,7 @@ export async function needsReboot(host: Reader, kernels: Kernels): Promise<boole
   const failure = (_: string, likely: string) =>
     new UserError("E_UPGRADE", `could not determine whether ${host.name} needs a reboot`, {
       likely,
-      fix: "run tailmox doctor, then run tailmox upgrade again",
+      fix: `run tailmox doctor, then run ${advised("upgrade")} again`,
     });
   const { stdout } = await runOrThrow(host, LIST_REBOOT_REASONS, failure, { timeoutMs: 30_000 });
   const reasons = plain(stdout).split("\n").filter(Boolean);

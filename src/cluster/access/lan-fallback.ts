@@ -1,3 +1,4 @@
+import { advised } from "../../host/advised.ts";
 import { UserError } from "../../errors.ts";
 import type { Host, Reader } from "../../host/host.ts";
 import {
@@ -137,7 +138,7 @@ export function removeLanFallback(host: Host): Promise<void> {
 const commandFailed: Failure = (command, likely) =>
   new UserError("E_COMMAND_FAILED", `${command} failed`, {
     likely,
-    fix: `check systemctl status ${UNIT}, then run tailmox up again`,
+    fix: `check systemctl status ${UNIT}, then run ${advised("up")} again`,
   });
 
 const UNIT = "tailmox-house.service";

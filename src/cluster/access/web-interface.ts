@@ -1,3 +1,4 @@
+import { advised } from "../../host/advised.ts";
 import { UserError } from "../../errors.ts";
 import type { Argv, Host, Reader, Writer } from "../../host/host.ts";
 import { maskedAmong } from "../../host/mask.ts";
@@ -109,7 +110,7 @@ function consentPage({ stdout, stderr }: RunResult): string | undefined {
 function failed(likely: string, fix: string): UserError {
   return new UserError("E_WEB_FAILED", "Tailscale is not serving the web interface", {
     likely,
-    fix: `${fix}, then run tailmox up again; to skip this step: tailmox up --web none`,
+    fix: `${fix}, then run ${advised("up")} again; to skip this step: ${advised("up")} --web none`,
   });
 }
 
@@ -176,7 +177,7 @@ const ISSUE_MS = 120_000;
 function notIssued(likely: string): UserError {
   return new UserError("E_WEB_FAILED", "no certificate could be fetched through Tailscale", {
     likely: likely || "tailscale cert gave no reason",
-    fix: "check journalctl -u tailscaled, then run tailmox up again; to skip this step: tailmox up --web none",
+    fix: `check journalctl -u tailscaled, then run ${advised("up")} again; to skip this step: ${advised("up")} --web none`,
   });
 }
 
@@ -240,7 +241,7 @@ function notSet(likely: string): UserError {
     "the Tailscale certificate could not be installed for the web interface",
     {
       likely: likely || "pvenode gave no reason",
-      fix: "check pvenode cert info and journalctl -u pveproxy, then run tailmox up again; to skip this step: tailmox up --web none",
+      fix: `check pvenode cert info and journalctl -u pveproxy, then run ${advised("up")} again; to skip this step: ${advised("up")} --web none`,
     },
   );
 }
@@ -376,6 +377,6 @@ TimeoutStartSec=120
 function notRenewed(likely: string): UserError {
   return new UserError("E_WEB_FAILED", "the timer that renews the certificate is not running", {
     likely: likely || "systemctl gave no reason",
-    fix: `check systemctl status ${RENEWAL_TIMER}, then run tailmox up again`,
+    fix: `check systemctl status ${RENEWAL_TIMER}, then run ${advised("up")} again`,
   });
 }

@@ -1,3 +1,4 @@
+import { advised } from "../../host/advised.ts";
 import type { Cluster } from "../../cluster/cluster.ts";
 import { UserError } from "../../errors.ts";
 import type { Host } from "../../host/host.ts";
@@ -55,8 +56,8 @@ async function readClusterRoster({ here }: Cluster): Promise<Roster> {
   const roster = await readRoster(here, "tag:tailmox");
   if (roster.scope.kind === "members") return roster;
   throw new UserError("E_NOTHING_TO_MEASURE", "this host is not in a cluster", {
-    likely: "tailmox up has not been run on this host yet",
-    fix: "run tailmox up on this host",
+    likely: `${advised("up")} has not been run on this host yet`,
+    fix: `run ${advised("up")} on this host`,
   });
 }
 

@@ -1,3 +1,4 @@
+import { advised } from "../../host/advised.ts";
 import { coveredLanFix, coveredLans, type Routing, readRouting } from "../../cluster/access/subnet-routes.ts";
 import type { Finding, Obstacle } from "../../cluster/peers.ts";
 import { CHECK_TIME_SERVICE, type ClockSkew } from "../../host/clock-skew.ts";
@@ -26,7 +27,7 @@ export function icmpObstacles({ sent, rttMs, refusal }: Echoes): Obstacle[] {
             ...common,
             what: `ping: no reply to any of ${sent} packets`,
             likely: "the tailnet policy or a firewall drops ICMP",
-            fix: FIND_DROP,
+            fix: findDrop(),
           },
         ]
       : [
@@ -34,7 +35,7 @@ export function icmpObstacles({ sent, rttMs, refusal }: Echoes): Obstacle[] {
             ...common,
             what: `ping: refused (${refusal})`,
             likely: "a firewall on one of the two hosts rejects pings",
-            fix: `check the firewall on both hosts: nft list ruleset. ${OPEN_FIREWALL}`,
+            fix: `check the firewall on both hosts: nft list ruleset. ${openFirewall()}`,
           },
         ];
   }
@@ -70,9 +71,9 @@ export function saturation({ rttMs }: Echoes): Obstacle | undefined {
 }
 
 /** That firewall drops pings even from the set "management" (docs/dev/facts/proxmox.md#the-nftables-firewall). */
-const OPEN_FIREWALL =
-  "If that host uses the Proxmox firewall, run tailmox up there, which adds the missing rules";
-const FIND_DROP = `run tailmox tailnet policy check --remote. ${OPEN_FIREWALL}`;
+const openFirewall = () =>
+  `If that host uses the Proxmox firewall, run ${advised("up")} there, which adds the missing rules`;
+const findDrop = () => `run tailmox tailnet policy check --remote. ${openFirewall()}`;
 
 /** Warns if a few pings were lost. The sample is too small to say how serious that is. */
 export function icmpWarnings({ sent, rttMs }: Echoes): Finding[] {
@@ -119,7 +120,7 @@ export function tcpObstacles(ports: ReadonlyMap<number, TcpAnswer>, pingsRefused
           ...common,
           what: `TCP ${port}: no response within ${answer.afterMs / 1000} s`,
           likely: pingsRefused ? REJECTS : "the packets are dropped, usually by the tailnet policy",
-          fix: pingsRefused ? "check the firewall on both hosts: nft list ruleset" : FIND_DROP,
+          fix: pingsRefused ? "check the firewall on both hosts: nft list ruleset" : findDrop(),
         };
       default:
         return {
@@ -282,7 +283,7 @@ export function nameObstacles(one: Named, others: readonly Named[]): Obstacle[] 
           ...common,
           what: `it has the same address as ${other.name}, ${one.address}`,
           likely: "one host was cloned from the other, including /var/lib/tailscale",
-          fix: "on the clone: tailscale logout, then tailmox up",
+          fix: `on the clone: tailscale logout, then ${advised("up")}`,
         },
       ];
     }

@@ -1,3 +1,4 @@
+import { advised } from "../../host/advised.ts";
 import type { Finding, Obstacle } from "../../cluster/peers.ts";
 import type { KnetStats } from "../../pve/corosync/cmap.ts";
 import type { BeaconAnswer, Echo } from "../discovery/beacon-client.ts";
@@ -83,7 +84,7 @@ export function udpUnproven(result: UdpResult): Obstacle[] {
       code: "E_UDP_UNPROVEN",
       what: "UDP 5405-5412: not tested, because nothing on that host can reply",
       likely: "tailmox is not running on that host, and root cannot log in to it over SSH",
-      fix: "run tailmox up, check or admit on that host at the same time; or, to join without this test, add --accept-risk udp-unproven to tailmox up",
+      fix: `run ${advised("up")}, check or admit on that host at the same time; or, to join without this test, add --accept-risk udp-unproven to ${advised("up")}`,
     },
   ];
 }

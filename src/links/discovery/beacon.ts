@@ -1,3 +1,4 @@
+import { advised } from "../../host/advised.ts";
 import { createSocket } from "node:dgram";
 import { readMembership } from "../../cluster/membership.ts";
 import { UserError } from "../../errors.ts";
@@ -82,7 +83,7 @@ function portTaken(address: string, port: number): UserError {
     `another program is using UDP ${port} on ${address}, which corosync needs`,
     {
       likely: "a tailmox check is stuck, or one of your own programs uses the port",
-      fix: `on this host, find the program with ss -lunp sport = :${port} and stop it, then run tailmox up again`,
+      fix: `on this host, find the program with ss -lunp sport = :${port} and stop it, then run ${advised("up")} again`,
     },
   );
 }

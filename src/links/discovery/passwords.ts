@@ -1,3 +1,4 @@
+import { advised } from "../../host/advised.ts";
 import { type Called, findPeer, isCalled } from "../../cluster/peers.ts";
 import { UserError } from "../../errors.ts";
 import { givenLines } from "../../host/given-file.ts";
@@ -223,7 +224,7 @@ function withoutHost(line: number): UserError {
     `line ${line} of the password file does not say which host the password is for`,
     {
       likely: "the line has no HOST= before the password",
-      fix: "write HOST=PASSWORD, such as pve1=...; if the file has just one password, you can instead name the host in the command: tailmox up --join pve1, tailmox check pve1",
+      fix: `write HOST=PASSWORD, such as pve1=...; if the file has just one password, you can instead name the host in the command: ${advised("up")} --join pve1, tailmox check pve1`,
     },
   );
 }

@@ -1,3 +1,4 @@
+import { advised } from "../../host/advised.ts";
 import { throwAll, UserError } from "../../errors.ts";
 import { formatGuests } from "../../format.ts";
 import { clock } from "../../host/clock.ts";
@@ -166,7 +167,7 @@ export async function importIntoCluster(
     `the guests and settings of ${node} could not be imported into "${cluster.name}"${left === undefined ? "" : `\n${left}`}`,
     {
       likely: failures.slice(0, 5).join("\n"),
-      fix: "nothing was changed on this host; run tailmox up again",
+      fix: `nothing was changed on this host; run ${advised("up")} again`,
     },
   );
 }
@@ -239,7 +240,7 @@ export async function finishImport(host: Host, warn: (line: string) => void): Pr
   if (missing.length > 0 || failures.length > 0) {
     throw new UserError("E_GUESTS", `not every guest of ${node} was imported completely`, {
       likely: [...missing.map((id) => `${id} is missing`), ...failures].join("; "),
-      fix: `check pvecm status, then run tailmox up again. If you have since changed or migrated these guests yourself, delete the record of the import: rm ${IMPORT_RECORD}`,
+      fix: `check pvecm status, then run ${advised("up")} again. If you have since changed or migrated these guests yourself, delete the record of the import: rm ${IMPORT_RECORD}`,
     });
   }
   await renameInBackupDefaults(host, storages);

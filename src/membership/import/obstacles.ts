@@ -1,3 +1,4 @@
+import { advised } from "../../host/advised.ts";
 import { UserError } from "../../errors.ts";
 import type { Reader } from "../../host/host.ts";
 import { unix } from "../../host/unix-text.ts";
@@ -26,7 +27,7 @@ export function clashError(
       : `${clashes.length} guests on this host have VMIDs`;
   return new UserError("E_GUESTS", `${what} that "${cluster}" already uses`, {
     likely: clashes.map((clash) => `${labelOf(clash)}: ${clash.on} also has a guest ${clash.id}`).join("\n"),
-    fix: `${isBlocked ? "resolve the other problems, then " : ""}assign free VMIDs and rename the disks: add --renumber to tailmox up`,
+    fix: `${isBlocked ? "resolve the other problems, then " : ""}assign free VMIDs and rename the disks: add --renumber to ${advised("up")}`,
   });
 }
 
@@ -67,7 +68,7 @@ export async function importObstacles(
       "remove what cannot be imported from this host, and set it up again in the cluster after the join",
     tasks.length > 0 && "wait for the running tasks to finish",
     ...locks.map((lock) => lock.fix),
-    "then run tailmox up again",
+    `then run ${advised("up")} again`,
   ];
   const busy = new UserError("E_GUESTS", "this host cannot join in its current state", {
     likely: why.join("\n"),

@@ -1,3 +1,4 @@
+import { advised } from "../../host/advised.ts";
 import { UserError } from "../../errors.ts";
 import type { Argv, Reader, Writer } from "../../host/host.ts";
 import { runOrThrow } from "../../host/run.ts";
@@ -180,7 +181,7 @@ function reserved({ tool, from }: Renumbering): string {
 function failed(guest: GuestNumber, to: number, likely: string): UserError {
   return new UserError("E_RENUMBER", `${formatGuest(guest)} could not be renumbered to ${to}`, {
     likely,
-    fix: "fix the cause, then run tailmox up again to resume",
+    fix: `fix the cause, then run ${advised("up")} again to resume`,
   });
 }
 

@@ -1,3 +1,4 @@
+import { advised } from "../../host/advised.ts";
 import { obstacleOf, throwAll } from "../../errors.ts";
 import type { Host } from "../../host/host.ts";
 import { applySteps, type Step } from "../../host/step.ts";
@@ -63,7 +64,7 @@ export function webOnAll(nodes: readonly MovingNode[], options: MoveOptions, ui:
         const reason = error?.message ?? web?.reason;
         if (reason !== undefined && wanted !== "none")
           ui.progress.note(
-            `!! ${name} serves its web interface only at ${plain}: ${reason}. To try again, run tailmox up on ${name}.`,
+            `!! ${name} serves its web interface only at ${plain}: ${reason}. To try again, run ${advised("up")} on ${name}.`,
           );
         return { url: (reason === undefined && web?.url) || plain, errors: [] };
       });

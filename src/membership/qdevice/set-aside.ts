@@ -7,6 +7,7 @@
  * first and deleted last, so `tailmox up` on any node finishes an interrupted change, and `tailmox doctor` reports it.
  */
 
+import { advised } from "../../host/advised.ts";
 import { isIPv4 } from "node:net";
 import type { Cluster } from "../../cluster/cluster.ts";
 import type { Voter } from "../../cluster/votes.ts";
@@ -70,7 +71,7 @@ export async function planQdevice(
   const plan = { address, isConfigured, isOut: qdevice.isOut, isIn: isNeeded, notes: [] };
   const obstacle = offlineIn(after, reached) ?? (isNeeded ? await cannotVote(qdevice, reached) : undefined);
   if (obstacle === undefined) return { ...plan, change: isNeeded ? "put back" : "set aside" };
-  const fix = isNeeded ? "tailmox up on any node" : "tailmox qdevice remove";
+  const fix = isNeeded ? `${advised("up")} on any node` : "tailmox qdevice remove";
   const state = isConfigured ? "stays as it is" : "cannot be put back";
   const note = `!! The QDevice at ${address} ${state}, because ${obstacle}. Once that is resolved, run ${fix}.`;
   return { ...plan, change: undefined, isIn: isConfigured, notes: [note] };
@@ -197,7 +198,7 @@ export async function withQdeviceOut<T>(
 function leftOut({ address }: QdeviceRecord, cause: UserError): UserError {
   return new UserError("E_VOTE", `the QDevice at ${address} could not be put back`, {
     likely: cause.message,
-    fix: "once all nodes are online, run the same command again; or put it back with tailmox up on any node",
+    fix: `once all nodes are online, run the same command again; or put it back with ${advised("up")} on any node`,
   });
 }
 
@@ -243,7 +244,7 @@ async function putBack(cluster: Cluster, nodes: readonly Host[], onProgress: OnP
   const error = await obstacleOf(async () => {
     await concurrently(starting, startDevice);
     const silent = await untilVoting(nodes, 60_000);
-    if (silent.length > 0) throw await noVote(qdevice.address, silent, nodes, "run tailmox up on any node");
+    if (silent.length > 0) throw await noVote(qdevice.address, silent, nodes, `run ${advised("up")} on any node`);
   });
   if (!error) return;
   if (!known.isConfigured) await takeOut(cluster, nodes, qdevice);

@@ -1,5 +1,6 @@
 /** Recognizes a rename that tailmox or the owner has begun. */
 
+import { advised } from "../../host/advised.ts";
 import { throwAll, UserError } from "../../errors.ts";
 import { formatGuests } from "../../format.ts";
 import type { Host, Reader } from "../../host/host.ts";
@@ -50,7 +51,7 @@ export async function planHalfRename(
     `this host is ${isPending ? "to be " : ""}named ${to}, but has ${left}${isDoubtful ? ", which could also be another host's" : ""}`,
     {
       likely: "the host was renamed, and Proxmox's files were not moved",
-      fix: `if that was this host's name, finish the rename: add --rename ${to} to tailmox up. Otherwise see tailmox help recovery`,
+      fix: `if that was this host's name, finish the rename: add --rename ${to} to ${advised("up")}. Otherwise see tailmox help recovery`,
     },
   );
   // The name that is in use comes first, because its files are the current ones.

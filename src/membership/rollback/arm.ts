@@ -1,3 +1,4 @@
+import { advised } from "../../host/advised.ts";
 import { UserError } from "../../errors.ts";
 import { clock } from "../../host/clock.ts";
 import { type Argv, BACKUPS, type Writer } from "../../host/host.ts";
@@ -115,7 +116,7 @@ async function copyBinary(writer: Writer, [file, ...script]: GuardSpec["program"
 const armFailed: Failure = (command, likely) =>
   new UserError("E_GUARD", `the join was not started: ${command} failed`, {
     likely,
-    fix: "check systemctl status and df -h /var/lib, then run tailmox up again",
+    fix: `check systemctl status and df -h /var/lib, then run ${advised("up")} again`,
   });
 
 /**

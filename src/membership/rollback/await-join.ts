@@ -4,6 +4,7 @@
  * script, because it need not have tailmox. A larger cluster keeps its quorum, and needs none of this.
  */
 
+import { advised } from "../../host/advised.ts";
 import { UserError } from "../../errors.ts";
 import type { Host } from "../../host/host.ts";
 import type { Failure } from "../../host/run.ts";
@@ -49,7 +50,7 @@ export async function awaitJoin(member: Host, { node, address, timeoutMs }: Awai
   const failure: Failure = (command, likely) =>
     new UserError("E_GUARD", `the join was not started: ${command} failed on ${member.name}`, {
       likely,
-      fix: `on ${member.name}, check systemctl status and df -h /var/lib, then run tailmox up again`,
+      fix: `on ${member.name}, check systemctl status and df -h /var/lib, then run ${advised("up")} again`,
     });
   const change = {
     what: `remove ${node} unless it arrives`,

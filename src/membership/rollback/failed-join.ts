@@ -1,3 +1,4 @@
+import { advised } from "../../host/advised.ts";
 import { readMembership } from "../../cluster/membership.ts";
 import { messageOf } from "../../errors.ts";
 import type { Host } from "../../host/host.ts";
@@ -84,7 +85,7 @@ async function rollBackCluster(spec: UndoSpec, listed: boolean | undefined): Pro
   if (listed === undefined) {
     return {
       message: `${through.name} did not respond, so it is unknown whether it still lists ${node}; a single node removes that entry by itself`,
-      manualFix: `when ${through.name} responds again, run tailmox up here; it removes the stale entry first`,
+      manualFix: `when ${through.name} responds again, run ${advised("up")} here; it removes the stale entry first`,
     };
   }
   const failure = listed
@@ -103,7 +104,7 @@ async function rollBackCluster(spec: UndoSpec, listed: boolean | undefined): Pro
     : "does not respond";
   return {
     message: `${through.name} ${state}${failure === undefined ? "" : `: ${failure}`}`,
-    manualFix: `bring all other nodes online (tailmox doctor on ${through.name} shows what is missing), then run tailmox up here; it removes the stale entry first`,
+    manualFix: `bring all other nodes online (tailmox doctor on ${through.name} shows what is missing), then run ${advised("up")} here; it removes the stale entry first`,
   };
 }
 

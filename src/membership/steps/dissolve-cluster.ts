@@ -1,3 +1,4 @@
+import { advised } from "../../host/advised.ts";
 import { withClusterLock } from "../../cluster/lock.ts";
 import { readMembership } from "../../cluster/membership.ts";
 import { reasonOf, UserError } from "../../errors.ts";
@@ -93,7 +94,7 @@ async function assertAlone(host: Host, { name }: ClusterStatus): Promise<void> {
       : `its nodes are ${membership.cluster.members.map((member) => member.name).join(", ")}`;
   throw new UserError("E_CLUSTER_CHANGED", `"${name}" has changed and will not be dissolved: ${now}`, {
     likely: "another host joined it in the meantime, or guests were created",
-    fix: "run tailmox up again",
+    fix: `run ${advised("up")} again`,
   });
 }
 
@@ -181,7 +182,7 @@ async function rollBack(writer: Writer, copies: Backup, cause: unknown): Promise
       : `it was not rolled back: ${back}`;
   return new UserError("E_DISSOLVE", `this host's own cluster could not be dissolved; ${here}`, {
     likely: failed,
-    fix: `check journalctl -u pve-cluster -u corosync, then run tailmox up again; the backup is in ${copies.copies}`,
+    fix: `check journalctl -u pve-cluster -u corosync, then run ${advised("up")} again; the backup is in ${copies.copies}`,
     cause,
   });
 }
@@ -210,5 +211,5 @@ async function untilMembersFile(
 const commandFailed: Failure = (command, likely) =>
   new UserError("E_DISSOLVE", `${command} failed while dissolving this host's cluster`, {
     likely,
-    fix: "check journalctl -u pve-cluster, then run tailmox up again",
+    fix: `check journalctl -u pve-cluster, then run ${advised("up")} again`,
   });

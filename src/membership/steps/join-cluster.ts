@@ -14,6 +14,7 @@
 // - Joined: systemd removes `joining` as soon as pvecm reports success. From then on, nothing restores this host.
 // - Done: `up` has verified the cluster and disarmed the rollback. The backup is kept.
 
+import { advised } from "../../host/advised.ts";
 import { readMembership } from "../../cluster/membership.ts";
 import type { RingPosition } from "../../cluster/peers.ts";
 import { UserError } from "../../errors.ts";
@@ -150,7 +151,7 @@ async function ensureRootKey(writer: Writer): Promise<string> {
   if (key !== undefined) return key;
   throw new UserError("E_JOIN_FAILED", "root has no SSH key on this host, and none could be generated", {
     likely: made.stderr.trim() || `${ROOT_KEY} exists, but ${ROOT_KEY}.pub is missing`,
-    fix: `ssh-keygen -y -f ${ROOT_KEY} > ${ROOT_KEY}.pub; then run tailmox up again`,
+    fix: `ssh-keygen -y -f ${ROOT_KEY} > ${ROOT_KEY}.pub; then run ${advised("up")} again`,
   });
 }
 
@@ -224,7 +225,7 @@ async function rollBack(
   const inCluster = undone.manualFix === undefined ? await revertImport(host, [spec.member]) : undefined;
   const there = inCluster === undefined ? "" : `\n${inCluster}`;
   const now = `${undone.manualFix === undefined ? "Rolled back: " : ""}${undone.message}${there}`;
-  const fix = undone.manualFix ?? "fix the cause, then run tailmox up again";
+  const fix = undone.manualFix ?? `fix the cause, then run ${advised("up")} again`;
   const complaints = output.complaints.slice(-6).join("\n");
   if (!result.timedOut) {
     return new UserError("E_JOIN_FAILED", `the join through ${spec.through.name} failed\n${now}`, {

@@ -1,3 +1,4 @@
+import { advised } from "../../host/advised.ts";
 import { randomUUID } from "node:crypto";
 import { open, unlink } from "node:fs/promises";
 import { UserError } from "../../errors.ts";
@@ -155,27 +156,28 @@ function assertLoggedIn(answer: LoginAnswer, { loginServer, timeouts }: LoginSpe
   }
   const message =
     answer.kind === "nobody came" ? "the control server did not respond within 60 s" : answer.message;
+  const fix = `${FIXES[answer.kind]} then run ${advised("up")} again`;
   throw new UserError("E_LOGIN_FAILED", `the login to ${loginServer ?? "Tailscale"} failed`, {
     likely: lastLines(message, 3) || "tailscale up gave no reason",
     fix:
       answer.kind === "nobody came" && loginServer !== undefined
-        ? `${FIXES[answer.kind]}. If this host has logged out: ${AFTER_HEADSCALE_LOGOUT}`
-        : FIXES[answer.kind],
+        ? `${fix}. If this host has logged out: ${AFTER_HEADSCALE_LOGOUT}`
+        : fix,
   });
 }
 
 const FIXES: Record<Exclude<LoginAnswer["kind"], "ok">, string> = {
-  "key refused": "create a new auth key (reusable, pre-approved, with the tag), then run tailmox up again",
+  "key refused": "create a new auth key (reusable, pre-approved, with the tag),",
   "tags refused":
-    "use an auth key that has the tag, or add the tag to tagOwners in the tailnet policy; then run tailmox up again",
-  "nobody came": "check that this host can reach the control server, then run tailmox up again",
-  failed: "check tailscale status and journalctl -u tailscaled, then run tailmox up again",
+    "use an auth key that has the tag, or add the tag to tagOwners in the tailnet policy;",
+  "nobody came": "check that this host can reach the control server,",
+  failed: "check tailscale status and journalctl -u tailscaled,",
 };
 
 function notOpened({ personMs }: LoginTimeouts): UserError {
   return new UserError("E_LOGIN_TIMEOUT", `the login was not completed within ${timeSpan(personMs)}`, {
     likely: "the login link was not opened, or the login in the browser was not finished",
-    fix: "run tailmox up again for a new link; add --login-timeout 30m to wait longer, or --auth-key-file FILE to log in unattended",
+    fix: `run ${advised("up")} again for a new link; add --login-timeout 30m to wait longer, or --auth-key-file FILE to log in unattended`,
   });
 }
 
@@ -187,7 +189,7 @@ async function untilRunning(host: Host): Promise<TailnetStatus> {
     "the login succeeded, but no tailnet address was assigned within 30 s",
     {
       likely: "the control server is slow, or IPv4 is disabled for this host",
-      fix: "check tailscale status, then run tailmox up again",
+      fix: `check tailscale status, then run ${advised("up")} again`,
     },
   );
 }
@@ -357,7 +359,7 @@ const PROGRESS: Record<Exclude<WaitingFor, "control server">, string> = {
 function stopped(): UserError {
   return new UserError("E_INTERRUPTED", "interrupted while waiting for the login", {
     likely: "Ctrl-C, a signal, or a closed terminal",
-    fix: "run tailmox up again to resume with a new login link",
+    fix: `run ${advised("up")} again to resume with a new login link`,
   });
 }
 
@@ -383,6 +385,6 @@ export function awaitApproval(loginServer: string | undefined, timeouts: LoginTi
 function notApproved(loginServer: string | undefined, { personMs }: LoginTimeouts): UserError {
   return new UserError("E_NOT_APPROVED", `this host was not approved within ${timeSpan(personMs)}`, {
     likely: "this tailnet requires approval for new devices",
-    fix: `approve it at ${adminPage(loginServer)}, then run tailmox up again; add --login-timeout 30m to wait longer`,
+    fix: `approve it at ${adminPage(loginServer)}, then run ${advised("up")} again; add --login-timeout 30m to wait longer`,
   });
 }

@@ -1,3 +1,4 @@
+import { advised } from "../../host/advised.ts";
 import { distributeNames, readHosts } from "../../cluster/access/hosts-steps.ts";
 import { editHosts, namesForNode, namesOfAll } from "../../cluster/hosts-file.ts";
 import { messageOf } from "../../errors.ts";
@@ -60,7 +61,7 @@ async function updateAllNodes(
   );
   const left = missed.flat();
   const done = `updated on ${others.length - left.length} of ${counted(others.length, "other node")}`;
-  return left.length === 0 ? done : { warning: `${done}; run tailmox up later on ${left.join(", ")}` };
+  return left.length === 0 ? done : { warning: `${done}; run ${advised("up")} later on ${left.join(", ")}` };
 }
 
 /** Returns undefined on success, and otherwise the reason. */

@@ -1,3 +1,4 @@
+import { advised } from "../../host/advised.ts";
 import { UserError } from "../../errors.ts";
 import type { Argv, Host, Reader } from "../../host/host.ts";
 import type { Step } from "../../host/step.ts";
@@ -32,7 +33,7 @@ export function offerService(name: ServiceName): Step {
         : result.stderr.trim();
       throw new UserError("E_WEB_FAILED", `Tailscale is not advertising ${service}`, {
         likely: message || result.stdout.trim() || "tailscale serve gave no reason",
-        fix: "check tailscale serve status --json, then run tailmox up again, or omit --service",
+        fix: `check tailscale serve status --json, then run ${advised("up")} again, or omit --service`,
       });
     },
   };

@@ -1,3 +1,4 @@
+import { advised } from "../../host/advised.ts";
 import { withClusterLock } from "../../cluster/lock.ts";
 import { readMembership } from "../../cluster/membership.ts";
 import { UserError } from "../../errors.ts";
@@ -249,7 +250,7 @@ const commandFailed: Failure = (command, likely) => failed(`${command} failed`, 
 function failed(what: string, likely: string): UserError {
   return new UserError("E_ADDRESS_CHANGED", `this node's new address is not active yet: ${what}`, {
     likely,
-    fix: "run tailmox up again to resume; for the manual procedure, see tailmox help recovery",
+    fix: `run ${advised("up")} again to resume; for the manual procedure, see tailmox help recovery`,
   });
 }
 
@@ -271,7 +272,7 @@ function refused({ cluster, listed, now }: AddressChangeSpec["refusal"], likely:
     `this node's tailnet address is now ${now}, but "${cluster.name}" expects ${listed}; the address can be changed only while all other nodes are online`,
     {
       likely,
-      fix: "bring them online, then run tailmox up here again; or give this node its old address back",
+      fix: `bring them online, then run ${advised("up")} here again; or give this node its old address back`,
     },
   );
 }

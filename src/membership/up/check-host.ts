@@ -1,3 +1,4 @@
+import { advised } from "../../host/advised.ts";
 import { neededAmong } from "../../cluster/guests/boot-needs.ts";
 import { readNeeds } from "../../cluster/guests/read-needs.ts";
 import { readMembership } from "../../cluster/membership.ts";
@@ -107,7 +108,7 @@ function lackOfSpace(freeBytes: number | undefined): UserError | undefined {
   if (freeBytes === undefined || freeBytes >= LEAST_FREE_BYTES) return undefined;
   return new UserError("E_DISK_FULL", `only ${Math.floor(freeBytes / 1e6)} MB are free in /var/lib`, {
     likely: "packages, logs or backups have filled the disk; tailmox needs up to 300 MB to back up /etc/pve",
-    fix: "free some space (du -xh --max-depth=2 /var | sort -h | tail), then run tailmox up again",
+    fix: `free some space (du -xh --max-depth=2 /var | sort -h | tail), then run ${advised("up")} again`,
   });
 }
 

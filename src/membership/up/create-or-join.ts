@@ -1,3 +1,4 @@
+import { advised } from "../../host/advised.ts";
 import { readMembership } from "../../cluster/membership.ts";
 import type { Peer } from "../../cluster/peers.ts";
 import { UserError } from "../../errors.ts";
@@ -106,8 +107,8 @@ export async function assertNoOtherCluster(context: UpContext, known: readonly K
   const [other] = clustersOf(now.map(({ peer }) => peer));
   if (!other) return;
   throw new UserError("E_CLUSTER_CHANGED", `another host has created ${formatCluster(other)}`, {
-    likely: "tailmox up is running on that host at the same time",
-    fix: "run tailmox up again",
+    likely: `${advised("up")} is running on that host at the same time`,
+    fix: `run ${advised("up")} again`,
   });
 }
 
@@ -147,7 +148,7 @@ export async function checkForOtherCluster(
   // Only its single node reports that cluster, which is not enough to dissolve this host's own.
   if (other)
     phase.warn(
-      `another cluster exists, ${formatCluster(other)}; to join it, run: tailmox up --join ${other.members[0]?.name}`,
+      `another cluster exists, ${formatCluster(other)}; to join it, run: ${advised("up")} --join ${other.members[0]?.name}`,
     );
   else phase.ok("no other host has created a cluster");
   return undefined;

@@ -1,3 +1,4 @@
+import { advised } from "../../host/advised.ts";
 import type { RingPosition } from "../../cluster/peers.ts";
 import { awayIn, withoutAway } from "../../cluster/planned-absence.ts";
 import { formatMayFail, type Spare, spareOf } from "../../cluster/votes.ts";
@@ -96,7 +97,7 @@ function meshOrReason(matrix: LatencyMatrix): Mesh | string {
     if (error.code !== "E_DEAD_PAIR") return `Not every link was measured. ${error.message}`;
     throw new UserError("E_DEAD_PAIR", error.message, {
       likely: "a firewall, the tailnet policy or a router blocks traffic between them",
-      fix: "run tailmox check OTHER-HOST on one of the two, fix what it reports, then run tailmox up here again",
+      fix: `run tailmox check OTHER-HOST on one of the two, fix what it reports, then run ${advised("up")} here again`,
     });
   }
 }

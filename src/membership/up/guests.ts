@@ -1,3 +1,4 @@
+import { advised } from "../../host/advised.ts";
 import { throwAll, UserError } from "../../errors.ts";
 import { counted } from "../../format.ts";
 import { startupOf } from "../../pve/guests/config.ts";
@@ -137,7 +138,7 @@ function activeError(active: readonly LocalGuest[], guests: readonly LocalGuest[
     guests.includes(guest) ? "it gets a new VMID" : "it uses a disk of a guest that gets a new VMID";
   return new UserError("E_GUESTS", `${counted(active.length, "guest")} must be stopped for renumbering`, {
     likely: active.map((guest) => `${labelOf(guest)}: ${reason(guest)}`).join("\n"),
-    fix: `add --restart-guests to tailmox up, or run:\n${shutdownCommands(active)}`,
+    fix: `add --restart-guests to ${advised("up")}, or run:\n${shutdownCommands(active)}`,
   });
 }
 

@@ -1,3 +1,4 @@
+import { advised } from "../../host/advised.ts";
 import { type HeldLock, type LockHolder, lockNodeOf, takeClusterLock } from "../../cluster/lock.ts";
 import { cannotDoWithout, isWhole } from "../../cluster/planned-absence.ts";
 import { UserError } from "../../errors.ts";
@@ -99,13 +100,13 @@ async function completeCluster(
     const state = now ? `is now in "${now.name}"` : "does not respond, or is no longer in a cluster";
     throw new UserError("E_CLUSTER_CHANGED", `${lockNode.name} ${state}`, {
       likely: `"${cluster.name}" was dissolved so that its node could join another cluster`,
-      fix: "run tailmox up again",
+      fix: `run ${advised("up")} again`,
     });
   }
   if (isWhole(now)) return now;
   throw new UserError("E_CLUSTER_NOT_WHOLE", `nodes of "${now.name}" are offline: ${votesOf(now)}`, {
     likely: "a node went offline, or another host is joining right now",
-    fix: "wait until pvecm status on a cluster node shows all votes, then run tailmox up again",
+    fix: `wait until pvecm status on a cluster node shows all votes, then run ${advised("up")} again`,
   });
 }
 
@@ -115,6 +116,6 @@ function assertNameFree(cluster: ClusterStatus, self: Self): void {
   if (listed.link0 !== self.address) throw nameTaken(cluster, listed);
   throw new UserError("E_CLUSTER_CHANGED", `"${cluster.name}" already lists this host`, {
     likely: "another join of this host was started at the same time",
-    fix: "run tailmox up again",
+    fix: `run ${advised("up")} again`,
   });
 }

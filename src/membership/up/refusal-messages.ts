@@ -1,3 +1,4 @@
+import { advised } from "../../host/advised.ts";
 import { commonCode, type Peer } from "../../cluster/peers.ts";
 import { awayIn } from "../../cluster/planned-absence.ts";
 import { combined, UserError } from "../../errors.ts";
@@ -18,7 +19,7 @@ export function refusalError(
       `there is no cluster yet, and ${name} (${address}) must create it first`,
       {
         likely: [rule, ...decision.dissent.map(expectation)].join("; "),
-        fix: `run tailmox up on ${name}, then on this host again. To create the cluster on this host instead, run tailmox up --create`,
+        fix: `run ${advised("up")} on ${name}, then on this host again. To create the cluster on this host instead, run ${advised("up")} --create`,
       },
     );
   }
@@ -31,7 +32,7 @@ function errorFor(refusal: Refusal, tag: string): UserError {
     case "ceph":
       return new UserError("E_CEPH", "this host has a Ceph configuration, which a join would replace", {
         likely: `/etc/pve/ceph.conf would be replaced by that of ${formatCluster(refusal.cluster)}`,
-        fix: "if this host no longer uses Ceph, permanently delete its Ceph data and configuration with pveceph purge, then run tailmox up again",
+        fix: `if this host no longer uses Ceph, permanently delete its Ceph data and configuration with pveceph purge, then run ${advised("up")} again`,
       });
     case "name taken":
       return nameTaken(refusal.cluster, refusal.listed);
@@ -61,7 +62,7 @@ function errorFor(refusal: Refusal, tag: string): UserError {
         `"${refusal.cluster.name}" is only partly moved between its LAN and the tailnet`,
         {
           likely: "the move is still in progress, or was interrupted",
-          fix: "run tailmox up on one of its nodes to finish the move, then on this host again",
+          fix: `run ${advised("up")} on one of its nodes to finish the move, then on this host again`,
         },
       );
     case "more links":
@@ -80,7 +81,7 @@ function errorFor(refusal: Refusal, tag: string): UserError {
         `"${refusal.cluster.name}" is a cluster on a LAN: its link ${refusal.cluster.firstLink ?? 0} is ${refusal.links.join(", ")}`,
         {
           likely: "it was created without tailmox, and its nodes do not use the tailnet",
-          fix: "run tailmox up on one of its nodes to move the cluster onto the tailnet, then on this host again",
+          fix: `run ${advised("up")} on one of its nodes to move the cluster onto the tailnet, then on this host again`,
         },
       );
     case "no shell":
@@ -95,7 +96,7 @@ function errorFor(refusal: Refusal, tag: string): UserError {
         `this host's tailnet address is now ${refusal.now}, but "${refusal.cluster.name}" expects it at ${refusal.listed}`,
         {
           likely: "its device was deleted from the tailnet, and it then logged in again",
-          fix: "run tailmox up on this node; for the manual steps, see tailmox help recovery",
+          fix: `run ${advised("up")} on this node; for the manual steps, see tailmox help recovery`,
         },
       );
     case "own lan cluster":
@@ -104,7 +105,7 @@ function errorFor(refusal: Refusal, tag: string): UserError {
         `this host is in "${refusal.cluster.name}", which does not use the tailnet: its link ${refusal.cluster.firstLink ?? 0} is ${refusal.listed}`,
         {
           likely: "the cluster was created on a LAN, without tailmox",
-          fix: "run tailmox up on this node without --join; it moves the cluster onto the tailnet if that is an address on this node's LAN",
+          fix: `run ${advised("up")} on this node without --join; it moves the cluster onto the tailnet if that is an address on this node's LAN`,
         },
       );
     case "other founder":
@@ -114,7 +115,7 @@ function errorFor(refusal: Refusal, tag: string): UserError {
           `this host expects ${refusal.founder.name}`,
           ...refusal.dissent.map(expectation),
         ].join("; "),
-        fix: "compare tailscale status on the hosts, and run tailmox tailnet policy check --remote. To create the cluster on this host anyway, run tailmox up --create",
+        fix: `compare tailscale status on the hosts, and run tailmox tailnet policy check --remote. To create the cluster on this host anyway, run ${advised("up")} --create`,
       });
     case "other cluster":
       return new UserError("E_ALREADY_CLUSTERED", `this host is already in "${refusal.own.name}"`, {
@@ -131,8 +132,8 @@ function errorFor(refusal: Refusal, tag: string): UserError {
         "E_PEER_STANDALONE",
         `${refusal.peer.name} is not in a cluster, so this host cannot join it`,
         {
-          likely: `tailmox up has not run on ${refusal.peer.name} yet`,
-          fix: `run tailmox up on ${refusal.peer.name} first`,
+          likely: `${advised("up")} has not run on ${refusal.peer.name} yet`,
+          fix: `run ${advised("up")} on ${refusal.peer.name} first`,
         },
       );
     case "peers unknown":
@@ -140,7 +141,7 @@ function errorFor(refusal: Refusal, tag: string): UserError {
     case "several clusters":
       return new UserError("E_SEVERAL_CLUSTERS", "the other hosts are in different clusters", {
         likely: refusal.clusters.map(formatCluster).join("; "),
-        fix: "choose a cluster by naming one of its nodes: tailmox up --join NODE",
+        fix: `choose a cluster by naming one of its nodes: ${advised("up")} --join NODE`,
       });
     case "peers unreachable":
       return unreachable(refusal.peers);
@@ -195,7 +196,7 @@ function unknown(peers: readonly Peer[]): UserError {
       likely: [...new Set(tried)].join("; "),
       fix:
         "give the root password with --password-file FILE (one NAME=PASSWORD per line), " +
-        "or run tailmox admit on a cluster node while tailmox up is running on this host" +
+        `or run tailmox admit on a cluster node while ${advised("up")} is running on this host` +
         (isSilent
           ? `. If ${peers[0]?.name} is not in a cluster, skip it with --without ${peers[0]?.name}`
           : ""),
@@ -212,7 +213,7 @@ function unreachable(peers: readonly Peer[]): UserError {
     `this host cannot form a cluster with ${peers.map(({ name }) => name).join(", ")}`,
     {
       likely: lines.join("\n"),
-      fix: fixes.length === 1 ? (fixes[0] ?? "") : "fix the problems above, then run tailmox up again",
+      fix: fixes.length === 1 ? (fixes[0] ?? "") : `fix the problems above, then run ${advised("up")} again`,
     },
   );
 }
@@ -227,7 +228,7 @@ export function nameTaken(cluster: ClusterStatus, listed: ClusterNode, free = "N
   if (online) {
     return new UserError("E_NAME_TAKEN", `"${cluster.name}" already has a node named ${name}, at ${link0}`, {
       likely: "two hosts have the same name, and the other one is online",
-      fix: `give this host another name, while its guests keep running: add --rename ${free} to tailmox up`,
+      fix: `give this host another name, while its guests keep running: add --rename ${free} to ${advised("up")}`,
     });
   }
   const onlineNode = cluster.members.find((member) => member.online)?.name ?? "a cluster node";
@@ -238,7 +239,7 @@ export function nameTaken(cluster: ClusterStatus, listed: ClusterNode, free = "N
       likely: "this host was reinstalled with the same name",
       fix:
         `1. On ${onlineNode}, remove the old node permanently: tailmox remove ${name} (replicated guests move to other nodes; guests whose disks exist only there are lost). ` +
-        `2. On this host, run tailmox up again. If the old ${name} is a different host that is only offline, bring it online instead, and tailmox up offers to rename this one`,
+        `2. On this host, run ${advised("up")} again. If the old ${name} is a different host that is only offline, bring it online instead, and ${advised("up")} offers to rename this one`,
     },
   );
 }
@@ -261,7 +262,7 @@ function unconfirmed({ name, address, hostKey }: Peer, cluster: ClusterStatus): 
     {
       likely:
         "a single-node cluster has no other node to confirm it; any host with the tag could make this claim, and cluster nodes have root access to each other",
-      fix: `if ${name} (${address}${hostKey === undefined ? "" : `, SSH key ${hostKey}`}) is your host, run tailmox up --join ${name}`,
+      fix: `if ${name} (${address}${hostKey === undefined ? "" : `, SSH key ${hostKey}`}) is your host, run ${advised("up")} --join ${name}`,
     },
   );
 }

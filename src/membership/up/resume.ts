@@ -1,3 +1,4 @@
+import { advised } from "../../host/advised.ts";
 import { ownNameBack, readLostName } from "../../cluster/access/own-name.ts";
 import { UserError } from "../../errors.ts";
 import type { Host } from "../../host/host.ts";
@@ -59,7 +60,7 @@ export async function checkEarlierJoin(host: Host, { dryRun }: Options, progress
       likely:
         `tailmox was interrupted during the join; the automatic rollback restores this host ${whenItFires(armed)}, ` +
         "unless the join succeeds first",
-      fix: "wait, or roll back now: systemctl start tailmox-guard. Then run tailmox up again",
+      fix: `wait, or roll back now: systemctl start tailmox-guard. Then run ${advised("up")} again`,
     },
   );
 }

@@ -5,6 +5,7 @@
  * power failure before that, the automatic rollback makes the host standalone and starts its guests.
  */
 
+import { advised } from "../../host/advised.ts";
 import { type NeededGuest, neededAmong } from "../../cluster/guests/boot-needs.ts";
 import { readNeeds } from "../../cluster/guests/read-needs.ts";
 import type { Host } from "../../host/host.ts";
@@ -156,10 +157,12 @@ export async function routerRisks(
   return (await Promise.all(risks)).flat();
 }
 
-const CHOOSE: StartObstacle = {
+function notChosen(): StartObstacle {
+ return {
   why: "start-without-quorum is off",
-  fix: "run tailmox up again with --start-without-quorum all",
+  fix: `run ${advised("up")} again with --start-without-quorum all`,
 };
+}
 
 /** Returns undefined if all these guests would start without quorum. */
 export function routerDanger(
@@ -173,7 +176,7 @@ export function routerDanger(
     ...(unfit
       ? [{ why: `this tailmox does not fit the installed Proxmox (${unfit})`, fix: "update tailmox" }]
       : []),
-    ...(mode === "off" ? [CHOOSE] : []),
+    ...(mode === "off" ? [notChosen()] : []),
     ...ofUnits,
   ]);
   if (obstacles.length === 0) return undefined;

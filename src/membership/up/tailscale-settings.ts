@@ -1,3 +1,4 @@
+import { advised } from "../../host/advised.ts";
 import { isIP, isIPv4 } from "node:net";
 import { subnetRoutes } from "../../cluster/access/subnet-routes.ts";
 import { resolveIn } from "../../cluster/hosts-file.ts";
@@ -35,7 +36,7 @@ export async function planSettings(
     }
     const fix =
       cutOff.length > 0
-        ? `log in over the LAN or at the console, then run: ${off}; or accept this risk: tailmox up --accept-risk lose-ssh`
+        ? `log in over the LAN or at the console, then run: ${off}; or accept this risk: ${advised("up")} --accept-risk lose-ssh`
         : off;
     const first =
       needs.length > 0

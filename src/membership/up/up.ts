@@ -16,6 +16,7 @@
  * A host that is in no cluster yet has no `Cluster`, so the phases call the functions of src/pve/ with a plain `Host`.
  */
 
+import { advised } from "../../host/advised.ts";
 import type { Finding } from "../../cluster/peers.ts";
 import { combined, detailsOf, obstacleOf, throwAll, UserError } from "../../errors.ts";
 import type { Host } from "../../host/host.ts";
@@ -119,7 +120,7 @@ const MOST_ROUNDS = 5;
 function keepsChanging(): UserError {
   return new UserError("E_CLUSTER_CHANGED", "the cluster changed every time this host was about to join", {
     likely: "other hosts are creating or joining clusters at the same time",
-    fix: "wait until they have finished, then run tailmox up again",
+    fix: `wait until they have finished, then run ${advised("up")} again`,
   });
 }
 

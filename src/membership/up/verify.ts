@@ -1,3 +1,4 @@
+import { advised } from "../../host/advised.ts";
 import { missingVotes, withoutAway } from "../../cluster/planned-absence.ts";
 import { messageOf, UserError } from "../../errors.ts";
 import type { Host, Reader } from "../../host/host.ts";
@@ -136,7 +137,7 @@ function otherAddresses({ members }: ClusterStatus, node: string): string[] {
     .map(
       ({ name, published, link0 }) =>
         `!! The other nodes reach ${name} at ${published}, not at its tailnet address ${link0}. ` +
-        `Fix: run tailmox up on ${name}`,
+        `Fix: run ${advised("up")} on ${name}`,
     );
 }
 

@@ -1,3 +1,4 @@
+import { advised } from "../../host/advised.ts";
 import { lockHolder } from "../../cluster/lock.ts";
 import { timeSpan } from "../../format.ts";
 import { clock } from "../../host/clock.ts";
@@ -98,7 +99,7 @@ function textsOf(awaited: Awaitable, ms: number, known: readonly KnownPeer[]) {
     case "founder": {
       const hasCreated = awaitedPeer(awaited, known)?.peer.verdict.kind === "member";
       return {
-        waiting: `waiting for ${awaited.name} to create the cluster, ${most}; run tailmox up there`,
+        waiting: `waiting for ${awaited.name} to create the cluster, ${most}; run ${advised("up")} there`,
         done: `${awaited.name} ${hasCreated ? "has created" : "no longer needs to create"} the cluster`,
         late: `${awaited.name} has not created the cluster`,
       };
@@ -203,7 +204,7 @@ function whereToAdmit(known: readonly KnownPeer[]): string {
     known.filter(({ peer }) => peer.verdict.kind === kind).map(({ peer }) => peer.name);
   const members = names("member");
   if (members.length > 0) return `${members.join(" or ")}.`;
-  return `a cluster node. If ${names("unknown").join(" or ")} is not in a cluster yet, run tailmox up there instead.`;
+  return `a cluster node. If ${names("unknown").join(" or ")} is not in a cluster yet, run ${advised("up")} there instead.`;
 }
 
 /**

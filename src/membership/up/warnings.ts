@@ -1,3 +1,4 @@
+import { advised } from "../../host/advised.ts";
 import type { Loss, Note } from "../../host/plan.ts";
 import { isIPv4 } from "node:net";
 import { readLoginProblems } from "../../cluster/access/root-login.ts";
@@ -120,7 +121,7 @@ export function namedRisk(
 export function aloneRisk(tag: string): UserError {
   return new UserError("E_CREATE_ALONE", `no other host with ${tag} is visible`, {
     likely: "this is the first host, or the tailnet policy hides the others; nothing was created",
-    fix: "check tailscale status. If this is the first host, run: tailmox up --create",
+    fix: `check tailscale status. If this is the first host, run: ${advised("up")} --create`,
   });
 }
 
@@ -205,7 +206,7 @@ export async function hasHostsTemplate(reader: Reader): Promise<boolean> {
     {
       likely:
         "the host was installed from a cloud image; after the next boot, its name would resolve to the old address again",
-      fix: `${manager.fix}; then run tailmox up again`,
+      fix: `${manager.fix}; then run ${advised("up")} again`,
     },
   );
 }

@@ -1,3 +1,4 @@
+import { advised } from "../../host/advised.ts";
 import {
   askPort443,
   fetchCertificate,
@@ -208,7 +209,7 @@ export async function assertWebPossible(
 export function refused(wanted: WebKind, { why, fix }: { why: string; fix?: string }): UserError {
   return new UserError("E_WEB_REFUSED", `--web ${wanted} is not possible: ${why}`, {
     likely: "a setting of this host or its tailnet prevents it; the web interface was not changed",
-    fix: fix ?? "tailmox up --web none",
+    fix: fix ?? `${advised("up")} --web none`,
   });
 }
 

@@ -1,3 +1,4 @@
+import { advised } from "../../host/advised.ts";
 import { throwAll, UserError } from "../../errors.ts";
 import { quote } from "../../host/ssh.ts";
 import { ownLoginServer } from "./login.ts";
@@ -72,7 +73,7 @@ function deviceProblems(self: TailnetNode, server: string, tag: string): UserErr
     `this host is in the tailnet, but without ${tag} (it has ${tags.join(", ") || "no tags"})`,
     {
       likely: "the auth key does not have the tag, or the host was logged in without it",
-      fix: `${tagAdvice(self, server, tag)}; then run tailmox up again${tags.length === 0 ? `.\n${LOSES_ACCESS}` : ""}`,
+      fix: `${tagAdvice(self, server, tag)}; then run ${advised("up")} again${tags.length === 0 ? `.\n${LOSES_ACCESS}` : ""}`,
     },
   );
   const why = "key expiry is enabled, and tagging the device does not disable it";

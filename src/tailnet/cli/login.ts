@@ -1,3 +1,4 @@
+import { advised } from "../../host/advised.ts";
 import { messageOf, UserError } from "../../errors.ts";
 import { trustedFetch } from "../../host/tls.ts";
 import { unix } from "../../host/unix-text.ts";
@@ -121,7 +122,7 @@ const REPOSITORY = "https://pkgs.tailscale.com/stable";
 function failed(url: string, likely: string, cause?: unknown): UserError {
   return new UserError("E_TAILSCALE_INSTALL", `${url} could not be fetched`, {
     likely,
-    fix: "check that this host can reach the internet (DNS, clock, proxy), then run tailmox up again",
+    fix: `check that this host can reach the internet (DNS, clock, proxy), then run ${advised("up")} again`,
     cause,
   });
 }

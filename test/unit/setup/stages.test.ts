@@ -1,8 +1,8 @@
+import { noSuchNode } from "../../../src/pve/nodes.ts";
+import { asSetup } from "../../../src/host/advised.ts";
 import { afterAll, beforeEach, expect, spyOn, test } from "bun:test";
-import { UserError } from "../../../src/errors.ts";
 import * as testFailover from "../../../src/failover/test-failover/test-failover.ts";
 import * as notify from "../../../src/monitor/notify.ts";
-import { forSetup } from "../../../src/setup/advice.ts";
 import { STAGES } from "../../../src/setup/setup.ts";
 import { SETTINGS_STATE } from "../../../src/state/records/settings.ts";
 import {
@@ -424,16 +424,10 @@ test("a run that is killed anywhere is completed by the next", async () => {
   expect(kills).toBeGreaterThan(3);
 });
 
-test.each([
-  ["run tailmox up on pve1 first", "run tailmox setup on pve1 first"],
-  ["then run tailmox up again", "then run tailmox setup again"],
-  ["run: tailmox up --create", "run: tailmox setup --create"],
-  ["add --renumber to tailmox up", "add --renumber to tailmox setup"],
-  ["run tailmox up here; or: tailmox up --web none", "run tailmox setup here; or: tailmox setup --web none"],
-  ["run tailmox upgrade", "run tailmox upgrade"],
-  // Only `up` has this flag.
-  ["run tailmox up --to-lan", "run tailmox up --to-lan"],
-])("the advice %j becomes %j", (fix, own) => {
-  const error = new UserError("E_PEER_STANDALONE", "what", { likely: "why", fix });
-  expect(forSetup(error)).toMatchObject({ code: error.code, fix: own });
+test("the advice of a step names setup only while setup runs", async () => {
+  const adviceOf = async () => {
+    await Promise.resolve();
+    return noSuchNode({ members: new Map() }, "pve2").fix;
+  };
+  expect(await Promise.all([asSetup(adviceOf), adviceOf()])).toEqual(["tailmox setup", "tailmox up"]);
 });
