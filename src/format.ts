@@ -126,9 +126,17 @@ export function listed(names: Iterable<string>): string {
   return new Intl.ListFormat("en-GB").format(names);
 }
 
+export function capitalized(text: string): string {
+  return text.charAt(0).toUpperCase() + text.slice(1);
+}
+
 /** Whether a note or a line of a plan has the mark of a warning. */
 export function isWarning(line: string): boolean {
   return line.startsWith("!! ");
+}
+
+export function withoutMark(line: string): string {
+  return isWarning(line) ? line.slice("!! ".length) : line;
 }
 
 /** Wraps a line so that its continuation starts below the text, and not below its mark or its indent. */

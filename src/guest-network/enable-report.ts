@@ -4,13 +4,7 @@ import { OPEN_TUNNEL } from "../cluster/guest-network/services.ts";
 import { whyRouter, whyUnreachable } from "../cluster/guests/reach.ts";
 import { formatGuests } from "../format.ts";
 import { SPLIT_TRUNKS } from "../placement/checks/site-bound.ts";
-import {
-  type Card,
-  gatewayNodeOf,
-  type Lan,
-  type NetworkTable,
-  TUNNEL_PORT,
-} from "../state/records/network.ts";
+import { type Card, gatewayNodeOf, type Lan, type NetworkTable, TUNNEL_PORT, refusalCode } from "../state/records/network.ts";
 import type { EnableFacts } from "./enable-facts.ts";
 import { describeStaying } from "./enable-late.ts";
 import type { Discovery } from "./lans.ts";
@@ -82,7 +76,7 @@ function describeRefused({ lans }: NetworkTable, card: Card): string[] {
   if (refusal === undefined) return [];
   const what = `Guest ${guest} cannot keep the address of ${key}: ${refusal}.`;
   if (whyRouter(lans, mac, card)) return [what];
-  if (refusal.endsWith("(trunks)")) return [`${what} Fix: ${SPLIT_TRUNKS}`];
+  if (refusalCode(card) === "trunks") return [`${what} Fix: ${SPLIT_TRUNKS}`];
   return [`${what} The card has no network at another site. Fix: ${whyUnreachable(guest, key, card)?.fix}`];
 }
 

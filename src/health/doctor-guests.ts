@@ -1,5 +1,6 @@
 /** The part of `tailmox doctor` that checks whether the replicated guests would start, and what failovers left out. */
 
+import { withoutMark } from "../format.ts";
 import type { Cluster } from "../cluster/cluster.ts";
 import type { GuestConfigs } from "../cluster/guests/guest-configs.ts";
 import { describeLeftOut, listLeftOut, readRecordedGuests } from "../cluster/guests/left-out.ts";
@@ -125,7 +126,7 @@ async function withSnippetRepair(
   try {
     const config = await cluster.config();
     const { steps, warnings, copied } = await planSnippets(cluster, config, [{ guest, target }]);
-    const why = [finding.why, ...warnings.map((one) => one.replace(/^!! /, ""))].join(" ");
+    const why = [finding.why, ...warnings.map(withoutMark)].join(" ");
     if (copied.size === 0) return { ...finding, why };
     const copy = async () => {
       const results: StepResult[] = [];

@@ -1,3 +1,4 @@
+import { capitalized } from "../format.ts";
 import type { InspectedCluster } from "../cluster/inspection/inspected.ts";
 import type { Host } from "../host/host.ts";
 import { withDeadline } from "../host/run.ts";
@@ -55,7 +56,7 @@ export interface FindingReport extends Omit<Finding, "repair" | "isRetried"> {
 export function sentenceOf({ what }: Pick<Finding, "what">, { members }: InspectedCluster): string {
   const names = [...members.map(({ name }) => name), "corosync", "tailscaled", "pve"];
   if (names.some((name) => what.startsWith(name))) return `${what}.`;
-  return `${what.charAt(0).toUpperCase()}${what.slice(1)}.`;
+  return `${capitalized(what)}.`;
 }
 
 export function reportOf({ repair, isRetried: _, ...finding }: Finding): FindingReport {

@@ -1,7 +1,7 @@
 import type { Cluster } from "../cluster/cluster.ts";
 import type { InspectedCluster } from "../cluster/inspection/inspected.ts";
 import { reasonOf } from "../errors.ts";
-import { counted, size, wrap } from "../format.ts";
+import { counted, size, wrap, capitalized } from "../format.ts";
 import { withDeadline } from "../host/run.ts";
 import { costOf, inOrder } from "../storage/advice.ts";
 import { archiveFootprint } from "../storage/archives/footprint.ts";
@@ -44,7 +44,7 @@ function describe({ what, names, files, bytes, freedBytes, isHeld, effect, comma
   const pools = files?.directory ?? [...new Set(names.map(poolOf).map(shownName))].join(", ");
   const atLeast = bytes === 0 || names.some(isThin) ? "" : `at least ${size(bytes)} `;
   const amount = freedBytes === undefined ? atLeast : `${size(freedBytes)} `;
-  const subject = `${what.charAt(0).toUpperCase()}${what.slice(1)}`;
+  const subject = capitalized(what);
   return `${subject} (${amount}in ${pools}${isHeld ? ", held" : ""}).\nTo ${effect}: ${command}`;
 }
 

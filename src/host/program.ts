@@ -30,7 +30,7 @@ export async function programFor(host: Reader): Promise<Program> {
   const machine = (await host.run(["uname", "-m"], { timeoutMs: 20_000 })).stdout.trim();
   const arch = ARCHES[machine];
   if (arch === undefined)
-    throw noProgram(`${host.name} has an unsupported CPU architecture, "${machine}"`, "nothing");
+    throw noProgram(`${host.name} has an unsupported CPU architecture, "${machine}"`, "leave this host out: Proxmox VE runs on x86-64 and on arm64");
   if (arch === "x64") await assertCpu(host);
   const program = found.get(arch) ?? readProgram(arch, host.name);
   found.set(arch, program);
@@ -86,7 +86,7 @@ export async function programAt(path: string): Promise<Program> {
 function noProgram(what: string, fix: string): UserError {
   return new UserError("E_SEAT_PROGRAM", what, {
     likely: "tailmox copies itself to each host, but has no matching binary for this one",
-    fix: fix === "nothing" ? "leave this host out: Proxmox VE runs on x86-64 and on arm64" : fix,
+    fix,
   });
 }
 

@@ -115,9 +115,11 @@ function describeOutcome({ guest, assessment }: GuestProtection): string[] {
   ];
   const verdict =
     formatVerdict(assessment, clock.now()) + (reasons.length > 0 ? ` (${reasons.join("; ")})` : "");
-  const mark = verdictOf(assessment) === "starts" ? "" : "!! ";
+  const code = verdictOf(assessment);
+  const mark = code === "starts" ? "" : "!! ";
+  const lacksVerb = code === "unprotected" || (code !== "blocked" && assessment.source.kind === "none");
   return [
-    `${mark}If ${guest.home} fails, ${guest.title} ${verdict.replace(/^(?=NOT |unknown)/, "is ")}.`,
+    `${mark}If ${guest.home} fails, ${guest.title} ${lacksVerb ? "is " : ""}${verdict}.`,
     ...fixesOf(assessment).map((fix) => `   Fix: ${fix}`),
     ...assessment.remarks.map((remark) => `!! After a failover of ${guest.title}: ${remark}.`),
   ];

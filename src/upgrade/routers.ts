@@ -3,6 +3,7 @@
  * so it leaves both to the node's own shutdown and boot (docs/howto/upgrade.md#a-router-or-dns-server-that-runs-as-a-guest).
  */
 
+import { withoutMark } from "../format.ts";
 import { type NeededGuest, neededAmong } from "../cluster/guests/boot-needs.ts";
 import { inspectedNeeds } from "../cluster/guests/probed-needs.ts";
 import { readNeeds } from "../cluster/guests/read-needs.ts";
@@ -101,7 +102,7 @@ async function strandingRisk(host: Host, needed: readonly NeededGuest[]): Promis
     throw unfitRefusal(host.name, needed, `this tailmox does not fit the installed Proxmox: ${unfit}`);
   if (warning === undefined) return undefined;
   return new UserError("E_RISK", what, {
-    likely: warning.slice("!! ".length),
+    likely: withoutMark(warning),
     fix: `correct that first. ${accept}`,
   });
 }

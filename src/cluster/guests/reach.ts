@@ -1,7 +1,6 @@
 /** Whether a guest can be reached under its address on another node. src/placement/checks/network.ts decides it for each card. */
 
-import { unix } from "../../host/unix-text.ts";
-import type { Card, Lan } from "../../state/records/network.ts";
+import { type Card, type Lan, refusalCode } from "../../state/records/network.ts";
 
 /**
  * - "home": the node is on the card's home LAN, possibly through a bridge with another name
@@ -85,7 +84,8 @@ export function whyRouter(
     (lan) => lan.gatewayMac === mac || (lan.id === entry?.lan && lan.gateway === entry.address),
   );
   if (routed) return `it is the router of ${routed.subnet}`;
-  return unix(/^it .*\brouter\b/).test(entry?.refusal ?? "") ? entry?.refusal : undefined;
+  const code = refusalCode(entry);
+  return code === "router" || code === "likelyRouter" ? entry?.refusal : undefined;
 }
 
 /** One line for each card that a plan has to mention. Those that the user may not expect begin with "!! ". */

@@ -1,5 +1,6 @@
 /** Lets a failover and its test start guests from an older point than their replica's last sync. */
 
+import { withoutMark } from "../../format.ts";
 import { endExchange, endSwitch } from "../../activity/pauses.ts";
 import { hasBreakableLock } from "../../activity/rules.ts";
 import type { Cluster } from "../../cluster/cluster.ts";
@@ -36,7 +37,7 @@ export async function withPoints<T extends Placed>(cluster: Cluster, all: readon
       const remarks = [
         ...planned.remarks,
         ...explainChoice(word, point),
-        ...plan.remarks.map((line) => line.replace("!! ", "")),
+        ...plan.remarks.map(withoutMark),
       ];
       placed.push({ ...planned, point, copiedMs: point.timeMs, remarks });
     });

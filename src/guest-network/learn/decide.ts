@@ -3,15 +3,13 @@
  * changes nothing, so that /etc/pve is written only when something has happened.
  */
 
-import type { Card, Lan, NetworkTable } from "../../state/records/network.ts";
+import { type Card, type Lan, type NetworkTable, REFUSAL, refusalCode } from "../../state/records/network.ts";
 import { expectedAddress, isRecordOf, type Observation } from "./observe.ts";
 import { isHostOf } from "./subnet.ts";
 
 type Source = NonNullable<Card["addressFrom"]>;
 type Choice = Pick<Card, "address" | "addressFrom" | "refusal">;
 
-const ROUTER = "it is the router of ";
-const BAD_ADDRESS = "its address ";
 
 /** The record of a card that is on its home LAN. `before` is its present record. */
 export function decideCard(table: NetworkTable, lan: Lan, before: Card | undefined, seen: Observation): Card {
@@ -38,11 +36,11 @@ export function decideCard(table: NetworkTable, lan: Lan, before: Card | undefin
 }
 
 function refusalOf(before: Card | undefined, seen: Observation): string | undefined {
-  if (seen.routerOf !== undefined) return ROUTER + seen.routerOf;
+  if (seen.routerOf !== undefined) return REFUSAL.router(seen.routerOf);
   // A router that is known only by its traffic is still one while it is off.
-  if (!seen.isRunning && before?.refusal?.startsWith(ROUTER)) return before.refusal;
-  if (seen.looksLikeRouter) return "it looks like a router with its own network card";
-  return seen.hasTrunks ? `${seen.key} carries several VLANs (trunks)` : undefined;
+  if (!seen.isRunning && refusalCode(before) === "router") return before?.refusal;
+  if (seen.looksLikeRouter) return REFUSAL.likelyRouter;
+  return seen.hasTrunks ? REFUSAL.trunks(seen.key) : undefined;
 }
 
 function chooseAddress(table: NetworkTable, lan: Lan, before: Card | undefined, seen: Observation): Choice {
@@ -55,7 +53,7 @@ function chooseAddress(table: NetworkTable, lan: Lan, before: Card | undefined, 
         ? undefined
         : holderOf(table, { ...seen, lan: lan.id }, address, source)) ??
       (rival && `is also used by ${rival}`);
-    return why ? { refusal: `${BAD_ADDRESS}${address} ${why}` } : { address, addressFrom };
+    return why ? { refusal: REFUSAL.address(`${address} ${why}`) } : { address, addressFrom };
   };
   if (before?.address !== undefined && before.addressFrom === "user") return choose(before.address, "user");
   const configured = seen.configured && choose(seen.configured.address, "configuration");
@@ -72,7 +70,7 @@ function chooseAddress(table: NetworkTable, lan: Lan, before: Card | undefined, 
   }
   if (configured && expected === seen.configured?.address) return configured;
   if (expected !== undefined) return choose(expected, "traffic");
-  return before?.refusal?.startsWith(BAD_ADDRESS) ? { refusal: before.refusal } : {};
+  return before && refusalCode(before) === "address" ? { refusal: before.refusal } : {};
 }
 
 /** Why no guest may have an address, as the end of a sentence about it. */
@@ -113,7 +111,7 @@ export function withoutAddress({
   refusal,
   ...card
 }: Card): Card {
-  return refusal === undefined || refusal.startsWith(BAD_ADDRESS) ? card : { ...card, refusal };
+  return refusal === undefined || refusalCode({ refusal }) === "address" ? card : { ...card, refusal };
 }
 
 /** Adds or replaces a record. Any other card of its LAN loses that address. */

@@ -1,3 +1,4 @@
+import { capitalized } from "../../format.ts";
 import type { Inspection } from "../../cluster/inspection/inspect.ts";
 import type { InspectedCluster } from "../../cluster/inspection/inspected.ts";
 import { readUnreadable, type UnreadableFile } from "../../cluster/inspection/probed-state.ts";
@@ -41,6 +42,6 @@ export async function readStateFindings(
 
 export function findingOf({ path, message, likely, fix }: UnreadableFile, node?: string): Finding {
   const members = node === undefined || isClusterWide({ path }) ? [] : [node];
-  const why = `${likely.charAt(0).toUpperCase()}${likely.slice(1)}. Commands that need it will fail.`;
+  const why = `${capitalized(likely)}. Commands that need it will fail.`;
   return { id: "state-file", level: "danger", members, subjects: [`file:${path}`], what: message, why, fix };
 }

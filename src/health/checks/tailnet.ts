@@ -1,3 +1,4 @@
+import { capitalized } from "../../format.ts";
 import { coveredLanFix, coveredLans } from "../../cluster/access/subnet-routes.ts";
 import type { InspectedCluster, InspectedNode } from "../../cluster/inspection/inspected.ts";
 import { qdeviceHost, votesOf } from "../../cluster/inspection/votes.ts";
@@ -247,7 +248,7 @@ function hurtful(facts: InspectedCluster): Finding[] {
             setting.name === "exit-node"
               ? `${name} sends its internet traffic through ${exitNodeOf(node)}`
               : `Tailscale on ${name} has ${setting.name} enabled`,
-          why: `${setting.why[0]?.toUpperCase()}${setting.why.slice(1)}.`,
+          why: `${capitalized(setting.why)}.`,
           fix: setting.name === "accept-dns" ? `on ${name}: tailmox up` : byHand,
           ...(isSafe && { repair: { ...repairOn(name, [step]), keepsHaArmed: true } }),
         },

@@ -6,7 +6,7 @@ import { inspectedSites } from "../../cluster/inspection/sites.ts";
 import { inspectedPrimary, votesOf } from "../../cluster/inspection/votes.ts";
 import { formatSite } from "../../cluster/sites/arguments.ts";
 import { siteWith } from "../../cluster/sites/sites.ts";
-import { counted, listed, longTime } from "../../format.ts";
+import { counted, listed, longTime, capitalized } from "../../format.ts";
 import { isCovered, whyLocked } from "../../quorum/no-quorum/coverage.ts";
 import { dueStart, isOpen, willBeStarted } from "../../state/records/failovers.ts";
 import { sentenceOf } from "../finding.ts";
@@ -69,7 +69,7 @@ export function duringOutage(scene: Scene): Answer | undefined {
     ...common,
     phase: isDone ? "failed-over" : "outage",
     headline:
-      `${subject.replace(/^site /, "Site ")} ${verb} unreachable${duration}.` +
+      `${failures[0]?.site ? capitalized(subject) : subject} ${verb} unreachable${duration}.` +
       (quorate || isForming(outage) ? "" : " Quorum is lost.") +
       (isDone
         ? ` ${counted(moved.length, "guest")} ${moved.length === 1 ? "was" : "were"} failed over.`

@@ -166,7 +166,7 @@ export async function importIntoCluster(
     "E_JOIN_FAILED",
     `the guests and settings of ${node} could not be imported into "${cluster.name}"${left === undefined ? "" : `\n${left}`}`,
     {
-      likely: failures.slice(0, 5).join("\n"),
+      likely: reasonsOf(failures.slice(0, 5)).join("\n"),
       fix: `nothing was changed on this host; run ${advised("up")} again`,
     },
   );
@@ -199,11 +199,11 @@ async function revertRecord(host: Host, member: Host, record: ImportRecord): Pro
   const change = { what: `take the guests and settings of ${node} out of "${cluster}"`, undo: "tailmox up" };
   const failures = await member.change(change, (writer) => changePve(writer, back, { goesOn: true }));
   // A file that somebody has changed since will never be reverted, so it does not keep the record alive.
-  const isDone = failures.every((message) => message.endsWith("it was changed meanwhile"));
+  const isDone = failures.every(({ kind }) => kind === "changed");
   if (isDone) await forgetRecord(host, record);
   if (failures.length === 0) return [];
   return [
-    `${member.name}: some of ${node}'s settings are still in "${cluster}": ${failures.slice(0, 5).join("; ")}`,
+    `${member.name}: some of ${node}'s settings are still in "${cluster}": ${reasonsOf(failures.slice(0, 5)).join("; ")}`,
   ];
 }
 
@@ -239,7 +239,7 @@ export async function finishImport(host: Host, warn: (line: string) => void): Pr
   const missing = ids.filter((id) => !there.has(`${id}.conf`));
   if (missing.length > 0 || failures.length > 0) {
     throw new UserError("E_GUESTS", `not every guest of ${node} was imported completely`, {
-      likely: [...missing.map((id) => `${id} is missing`), ...failures].join("; "),
+      likely: [...missing.map((id) => `${id} is missing`), ...reasonsOf(failures)].join("; "),
       fix: `check pvecm status, then run ${advised("up")} again. If you have since changed or migrated these guests yourself, delete the record of the import: rm ${IMPORT_RECORD}`,
     });
   }
@@ -266,3 +266,7 @@ async function lastGuests(reader: Reader, since: number): Promise<Map<string, st
 const DUMPS = "/var/lib/pve-cluster/backup";
 /** It prints only guest configurations, because the dump also contains passwords. */
 const GUESTS_IN_DUMP = ["zgrep", "-aohE", "'[0-9]+\\.conf',X'[0-9A-Fa-f]*'"] as const;
+
+function reasonsOf(failures: readonly { readonly reason: string }[]): string[] {
+  return failures.map(({ reason }) => reason);
+}

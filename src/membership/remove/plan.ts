@@ -51,6 +51,8 @@ export interface RemovalFacts {
   readonly ha: readonly string[];
   /** The same for jobs and storages. */
   readonly jobs: readonly string[];
+  /** The resources among the entries of HA, such as "vm:100". */
+  readonly outOfHa: readonly string[];
   /** The step that removes permissions, if there are any. */
   readonly rights: readonly Step[];
   /** The step that remembers the replication jobs, if there are any. */
@@ -76,10 +78,9 @@ export function planRemoval(
   plane: ControlPlane | undefined,
 ): Plan {
   const { status, node, listed, staying, reached, guests, parting } = facts;
-  const { ha, jobs, takenByHa, going, keys, knownBy, device, isStolen } = facts;
+  const { ha, outOfHa, jobs, takenByHa, going, keys, knownBy, device, isStolen } = facts;
   const moving = guests.filter(({ home }) => home !== undefined);
   const lost = guests.filter(({ home }) => home === undefined);
-  const outOfHa = ha.filter((entry) => entry.startsWith("HA resource"));
   return {
     command: `remove ${node}${isStolen ? " --stolen" : ""}`,
     title: `Plan to remove ${node} from "${status.name}"`,
@@ -147,7 +148,7 @@ export function planRemoval(
       ),
       ...(outOfHa.length > 0
         ? [
-            `HA will no longer manage ${outOfHa.map((entry) => entry.replace("HA resource ", "")).join(", ")}. To add a guest to HA again, use ha-manager add.`,
+            `HA will no longer manage ${outOfHa.join(", ")}. To add a guest to HA again, use ha-manager add.`,
           ]
         : []),
       ...(facts.qdevice?.notes ?? []),

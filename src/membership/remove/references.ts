@@ -41,6 +41,12 @@ export function withoutNode(text: string, { edit }: ConfigFile, parting: Parting
   return editSections(text, (section) => edit(section, parting));
 }
 
+/** The IDs of the HA resources that go, such as "vm:100". */
+export function partingResources(text: string, parting: Parting): string[] {
+  const left = editSections(text, (section) => haResource(section, parting));
+  return changedSections(text, left).map(({ type, id }) => `${type}:${id}`);
+}
+
 /** Names the entries that differ, such as "replication job 300-0". */
 export function changedEntries({ path, what }: ConfigFile, before: string, after: string): string[] {
   return changedSections(before, after).map(({ type, id }) =>

@@ -39,7 +39,7 @@ import { letHaFinish, takenWithoutDisks, waitingForHa } from "./forget-ha.ts";
 import { namedEntries, readRootKeys, whoKnows } from "./forget-node.ts";
 import { forgetRights } from "./forget-rights.ts";
 import { planCutOff, planRemoval, type RemovalFacts } from "./plan.ts";
-import { HA_FILES, JOB_FILES } from "./references.ts";
+import { HA_FILES, JOB_FILES, partingResources } from "./references.ts";
 import { assertRemovable, hasReturned, noSuchNode, ownNode, type RemoveRisk } from "./refusals.ts";
 import { rememberJobs } from "./remember-jobs.ts";
 import { gatherRemaining, listOwnerSteps, listRemoved, type OwnerStep } from "./stolen.ts";
@@ -222,7 +222,8 @@ async function readFacts(
     replicas: await rememberJobs(here, parting),
     ...(await planVotes(cluster, status, staying, reached)),
   };
-  return { ...nodes, guests, parting, ha, jobs, takenByHa, diskless, rights, going, keys, knownBy, device };
+  const outOfHa = partingResources((await here.text(HA_RESOURCES)) ?? "", parting);
+  return { ...nodes, guests, parting, ha, outOfHa, jobs, takenByHa, diskless, rights, going, keys, knownBy, device };
 }
 
 async function planVotes(

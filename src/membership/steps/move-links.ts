@@ -144,10 +144,11 @@ async function untilWhole(
   const read = async () => {
     const faults = await faultsOf(ring, text);
     if (faults.length === 0) return { faults, isOver: true };
-    ring.onProgress(`${description}: ${faults[0]}`);
-    return { faults, isOver: needsQuorum && faults.some(isDown) && !(await areQuorate(ring.all)) };
+    ring.onProgress(`${description}: ${faults[0]?.what}`);
+    return { faults, isOver: needsQuorum && faults.some(({ isDown }) => isDown) && !(await areQuorate(ring.all)) };
   };
-  return (await pollUntil(ring.linkTimeoutMs, 500, read, ({ isOver }) => isOver)).faults;
+  const { faults } = await pollUntil(ring.linkTimeoutMs, 500, read, ({ isOver }) => isOver);
+  return faults.map(({ what }) => what);
 }
 
 /** Describes the links of the file that stay down for 10 s. */
@@ -156,13 +157,16 @@ export function readLinksDown(
   text: string,
   needed?: readonly number[],
 ): Promise<string[]> {
-  const read = async () => (await faultsOf({ all, needed }, text)).filter(isDown);
+  const read = async () => (await faultsOf({ all, needed }, text)).flatMap(({ what, isDown }) => (isDown ? what : []));
   return pollUntil(10_000, 1_000, read, ({ length }) => length === 0);
 }
 
-const isDown = (fault: string) => fault.endsWith(" is down");
+interface LinkFault {
+  readonly what: string;
+  readonly isDown?: true;
+}
 
-async function faultsOf({ all, needed }: Pick<Ring, "all" | "needed">, text: string): Promise<string[]> {
+async function faultsOf({ all, needed }: Pick<Ring, "all" | "needed">, text: string): Promise<LinkFault[]> {
   const states = await Promise.all(
     all.map(async (host) => ({ name: host.name, cmap: await readRunningLinks(host) })),
   );
@@ -176,8 +180,8 @@ async function faultsOf({ all, needed }: Pick<Ring, "all" | "needed">, text: str
 /**
  * Checks that a node runs exactly the links of the file, and that each carries full-size packets to all other nodes.
  */
-export function linkFaults(name: string, cmap: Cmap, text: string, needed?: readonly number[]): string[] {
-  if (cmap.size === 0) return [`corosync on ${name} does not respond`];
+export function linkFaults(name: string, cmap: Cmap, text: string, needed?: readonly number[]): LinkFault[] {
+  if (cmap.size === 0) return [{ what: `corosync on ${name} does not respond` }];
   const nodes = parseCorosyncConf(text)?.nodes ?? [];
   const listed = nodes.flatMap(({ links }) => [...links].map(([link, address]) => `${link} ${address}`));
   const running = [...cmap].flatMap(([key, address]) => {
@@ -185,16 +189,16 @@ export function linkFaults(name: string, cmap: Cmap, text: string, needed?: read
     return link === undefined ? [] : [`${link} ${address}`];
   });
   if (listed.sort().join() !== running.sort().join())
-    return [`corosync on ${name} is not using the links in corosync.conf`];
+    return [{ what: `corosync on ${name} is not using the links in corosync.conf` }];
   return nodes
     .filter((node) => node.name !== name)
     .flatMap((node) =>
-      [...node.links].flatMap(([link, address]) => {
+      [...node.links].flatMap(([link, address]): LinkFault[] => {
         if (needed && !needed.includes(link)) return [];
         const figure = (key: string) => Number(cmap.get(`stats.knet.node${node.id}.link${link}.${key}`) ?? 0);
         const path = `link ${link} from ${name} to ${node.name} (${address}, UDP ${linkPort(link)})`;
-        if (figure("connected") !== 1) return [`${path} is down`];
-        return figure("mtu") > FIRST_MTU ? [] : [`${path} does not carry full-size packets yet`];
+        if (figure("connected") !== 1) return [{ what: `${path} is down`, isDown: true }];
+        return figure("mtu") > FIRST_MTU ? [] : [{ what: `${path} does not carry full-size packets yet` }];
       }),
     );
 }

@@ -270,7 +270,8 @@ function formatFaultTolerance(hosts: number, spare: Spare): string {
   if (hosts === 2 && spare.needed.length === 0) {
     return "With 2 nodes, the cluster loses quorum while either is offline, unless it gets a primary site or a QDevice (see tailmox help primary-site).";
   }
-  return `With ${hosts} nodes, ${formatMayFail(spare).replace(/^1 /, "one ")}.`;
+  const isOne = spare.count === 1 && spare.needed.length === 0;
+  return `With ${hosts} nodes, ${isOne ? "one may fail" : formatMayFail(spare)}.`;
 }
 
 /** Throws E_RISK if the forecast is red and that risk was not accepted. A dry run only shows the forecast. */

@@ -1,5 +1,6 @@
 /** `up --site`, and what `up` says about the sites. Without the option, the step that applies the settings detects them. */
 
+import { withoutMark, isWarning } from "../../format.ts";
 import { z } from "zod";
 import { openCluster } from "../../cluster/cluster.ts";
 import { detectSites } from "../../cluster/detect-sites.ts";
@@ -47,8 +48,8 @@ export async function planOwnSite(
       const before = siteWith(known, node) ? known : await detectSites(cluster);
       if (site !== undefined) await writeSettings(here, siteChanges(before, node, site));
       const after = await cluster.sites();
-      const split = regroupingNotes(before, after).find((note) => note.startsWith("!! "));
-      return split ? { warning: split.slice("!! ".length) } : formatLayout(after);
+      const split = regroupingNotes(before, after).find(isWarning);
+      return split ? { warning: withoutMark(split) } : formatLayout(after);
     },
   };
 }

@@ -33,7 +33,7 @@ sub acquire {
   my $lock = "$root/priv/lock/$_[0]";
   for (my $left = 15; !mkdir $lock; $left--) {
     die "$!\n" unless $!{EEXIST};
-    die "another program is changing it\n" unless $left;
+    die "LOCKED\n" unless $left;
     # This asks pmxcfs to remove the lock if its holder has been silent for 120 s.
     utime 0, 0, $lock;
     sleep 1;
@@ -66,7 +66,7 @@ sub change {
   return if same($now, $is);
   # An earlier run was interrupted after it had created the file, and before it had filled it.
   $now = undef if !defined $was && defined $now && $now eq "" && unlink "$root/$path";
-  die "it was changed meanwhile\n" unless same($now, $was);
+  die "CHANGED\n" unless same($now, $was);
   if (!defined $is) {
     unlink "$root/$path" or die "$!\n";
     # A node needs its empty directories. Those of a host that never became a node are removed.

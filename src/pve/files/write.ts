@@ -58,9 +58,12 @@ export async function editPveFile(
 const STALE_LOCK_MS = 140_000;
 
 /** "changed" means that the file no longer has the expected text, and "locked" that another program kept its lock. */
-type SwapOutcome =
-  | { readonly kind: "done" }
-  | { readonly kind: "changed" | "locked" | "failed"; readonly reason: string };
+interface PveFailure {
+  readonly kind: "changed" | "locked" | "failed";
+  readonly reason: string;
+}
+
+type SwapOutcome = { readonly kind: "done" } | PveFailure;
 
 /** Makes a single attempt to replace the text `was` by `is`, for a caller that must not wait or has its own errors. */
 export async function swapPveFile(
@@ -70,10 +73,8 @@ export async function swapPveFile(
   is: string | undefined,
 ): Promise<SwapOutcome> {
   const change = { path: belowRoot(path), was: rawText(was), is: rawText(is) };
-  const [reason] = await changePve(writer, [[change]], { timeoutMs: 70_000 });
-  if (reason === undefined) return { kind: "done" };
-  if (reason.endsWith("it was changed meanwhile")) return { kind: "changed", reason };
-  return { kind: reason.endsWith("another program is changing it") ? "locked" : "failed", reason };
+  const [failure] = await changePve(writer, [[change]], { timeoutMs: 70_000 });
+  return failure ?? { kind: "done" };
 }
 
 function rawText(text: string | undefined): string | undefined {
@@ -98,8 +99,8 @@ export async function movePveFile(
     return;
   }
   const change = { path: belowRoot(to), from: belowRoot(from), was: rawText(was), is: rawText(is) };
-  const [reason] = await changePve(writer, [[change]], { timeoutMs: 70_000 });
-  if (reason !== undefined) throw writeFailed(`moving ${from}`, reason);
+  const [failure] = await changePve(writer, [[change]], { timeoutMs: 70_000 });
+  if (failure) throw writeFailed(`moving ${from}`, failure.reason);
 }
 
 /** Deletes files without reading or locking them. A missing one is no error. Throws E_PVE_WRITE by default. */
@@ -164,7 +165,7 @@ export async function changePve(
   writer: Writer,
   groups: readonly (readonly PveChange[])[],
   { goesOn = false, root = ROOT, timeoutMs = 300_000 } = {},
-): Promise<string[]> {
+): Promise<PveFailure[]> {
   const hex = (text: string | undefined) =>
     text === undefined ? "-" : `x${Buffer.from(text, "latin1").toString("hex")}`;
   const line = ({ path, was, is, from }: PveChange) =>
@@ -176,7 +177,15 @@ export async function changePve(
   });
   if (exitCode === 0) return [];
   const failures = stdout.split("\n").filter(Boolean);
-  return failures.length > 0 ? failures : [stderr.trim() || `${writer.name} did not respond`];
+  return (failures.length > 0 ? failures : [stderr.trim() || `${writer.name} did not respond`]).map(failureIn);
+}
+
+/** change-pve.pl prints a path, followed by a code or by the system's message. */
+function failureIn(line: string): PveFailure {
+  const [, path, code] = unix(/^(.*): (CHANGED|LOCKED)$/).exec(line) ?? [];
+  if (code === "CHANGED") return { kind: "changed", reason: `${path}: it was changed meanwhile` };
+  if (code === "LOCKED") return { kind: "locked", reason: `${path}: another program is changing it` };
+  return { kind: "failed", reason: line };
 }
 
 /** The name of a file's lock, as Proxmox's tools and the other nodes take it, or "-" for none. */

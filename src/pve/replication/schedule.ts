@@ -216,11 +216,11 @@ function runDays(event: CalendarEvent, fromMs: number): number[] {
  * Says why a schedule is unfit for a new job, and what to write instead. It must be checked before the initial sync,
  * because Proxmox sees it only afterwards, which may be days later.
  */
-export function scheduleError(schedule: string, nowMs: number): string | undefined {
+export function scheduleError(schedule: string, nowMs: number, wording = FOR_JOBS): string | undefined {
   const event = parseEvent(schedule);
   if (event && !event.hasInvalidHour) {
     const repeats = Number.isFinite(longestPauseMs(schedule, nowMs));
-    return repeats ? undefined : "this schedule does not repeat, so the replica would not be kept up to date";
+    return repeats ? undefined : `this schedule does not repeat${wording.consequence}`;
   }
   const why = event
     ? "hours and their steps end at 23, so Proxmox would read this as MINUTE:SECOND of every hour"
@@ -229,8 +229,13 @@ export function scheduleError(schedule: string, nowMs: number): string | undefin
   const fixed = parseEvent(meant);
   return fixed && !fixed.hasInvalidHour
     ? `${why}. You may mean "${meant}"`
-    : `${why}. Valid examples: "*/15", "hourly", "*/2:00" (every two hours), "2:30" and "mon..fri 8..17:00"`;
+    : `${why}. Valid examples: ${wording.examples}`;
 }
+
+const FOR_JOBS = {
+  consequence: ", so the replica would not be kept up to date",
+  examples: '"*/15", "hourly", "*/2:00" (every two hours), "2:30" and "mon..fri 8..17:00"',
+};
 
 /** Rewrites the usual mistakes. The result need not be valid. */
 function corrected(schedule: string): string {

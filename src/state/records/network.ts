@@ -7,6 +7,7 @@
  * list of guests does.
  */
 
+import { unix } from "../../host/unix-text.ts";
 import { isIPv4 } from "node:net";
 import { z } from "zod";
 import type { Host, Reader } from "../../host/host.ts";
@@ -162,4 +163,19 @@ export function shareLan({ lans }: NetworkTable, one: string, other: string): bo
 
 export function isOnLan({ bridges }: Lan, node: string): boolean {
   return Object.hasOwn(bridges, node);
+}
+
+/** The table stores a card's refusal only as a sentence, so these words are part of its format. */
+export const REFUSAL = {
+  router: (subnet: string) => `it is the router of ${subnet}`,
+  likelyRouter: "it looks like a router with its own network card",
+  trunks: (key: string) => `${key} carries several VLANs (trunks)`,
+  address: (why: string) => `its address ${why}`,
+};
+
+export function refusalCode({ refusal = "" }: Pick<Card, "refusal"> = {}): keyof typeof REFUSAL | undefined {
+  if (refusal.startsWith(REFUSAL.router(""))) return "router";
+  if (unix(/^it .*\brouter\b/).test(refusal)) return "likelyRouter";
+  if (refusal.startsWith(REFUSAL.address(""))) return "address";
+  return refusal.endsWith("(trunks)") ? "trunks" : undefined;
 }

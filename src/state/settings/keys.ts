@@ -219,13 +219,9 @@ export const TEST_FAILOVER: Setting<string> = {
     .trim()
     .overwrite((text) => text.replace(/\s+/g, " "))
     .superRefine((text, context) => {
-      const error = text === NO_SCHEDULE ? undefined : scheduleError(text, clock.now());
-      if (error)
-        context.addIssue(
-          error
-            .replace(/, so the replica .*/, "")
-            .replace(/(?<=examples: ).*/, '"sun 03:00", "daily", "monthly" and "off"'),
-        );
+      const wording = { consequence: "", examples: '"sun 03:00", "daily", "monthly" and "off"' };
+      const error = text === NO_SCHEDULE ? undefined : scheduleError(text, clock.now(), wording);
+      if (error) context.addIssue(error);
     }),
 };
 

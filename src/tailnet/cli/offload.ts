@@ -1,5 +1,6 @@
 /** Finds the hosts on which bulk transfers are reported to go wrong (docs/dev/facts/tailscale.md#kernel-70). */
 
+import { capitalized } from "../../format.ts";
 import { z } from "zod";
 import { adviceToRelease } from "../../host/boot-choice.ts";
 import type { Reader } from "../../host/host.ts";
@@ -70,6 +71,6 @@ async function faultsOf(hosts: readonly Node[]): Promise<OffloadFault[]> {
   return (await Promise.all([...distinct.values()].map(readOffloadFault))).flatMap((one) => one ?? []);
 }
 
-function linesOf({ what, why, fix }: OffloadFault): string[] {
-  return [`!! ${what.replace(/^a large/, "A large")}. ${why} Fix: ${fix}`];
+function linesOf({ id, what, why, fix }: OffloadFault): string[] {
+  return [`!! ${id === "offload-crash" ? capitalized(what) : what}. ${why} Fix: ${fix}`];
 }

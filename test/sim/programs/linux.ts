@@ -96,7 +96,7 @@ function changePve({ node, input, args: [root, goesOn] }: Call): string {
       const from = moved && `${root}/${decode(moved)}`;
       const current = node.read(from ?? `${root}/${path}`);
       if (current === decode(after)) continue;
-      if (current !== decode(before)) failures += `${path}: it was changed meanwhile\n`;
+      if (current !== decode(before)) failures += `${path}: CHANGED\n`;
       else if (!node.canWrite) failures += `${path}: Permission denied\n`;
       else {
         if (from) {
@@ -121,7 +121,7 @@ function changeUnlessLocked(call: Call): string | Promise<string> {
   const held = locks.find(({ path }) => node.db.directories.has(path));
   const wait = async ({ name, path }: (typeof locks)[number]) => {
     for (let left = 15; node.db.directories.has(path); left--) {
-      if (left === 0) throw new Exit("", 1, `${name}: another program is changing it\n`);
+      if (left === 0) throw new Exit("", 1, `${name}: LOCKED\n`);
       expireLock(world, node, path);
       await sleep(1_000);
     }

@@ -85,7 +85,7 @@ test("that happens at once, and also if the QDevice keeps this node quorate", as
 });
 
 test("a node is not ready while it runs other links, or while only small packets get through", () => {
-  const faults = (cmap: string) => linkFaults("pve1", parseCmap(cmap), ON_LAN)[0];
+  const faults = (cmap: string) => linkFaults("pve1", parseCmap(cmap), ON_LAN)[0]?.what;
   expect(faults(cmapOf(ON_LAN))).toBeUndefined();
   expect(faults("")).toBe("corosync on pve1 does not respond");
   expect(faults(cmapOf(confOf(5)))).toBe("corosync on pve1 is not using the links in corosync.conf");

@@ -43,7 +43,7 @@ describe("publishing corosync.conf", () => {
   });
 
   test.each([
-    ["another program is changing it", "E_TUNE_UNDERWAY"],
+    ["LOCKED", "E_TUNE_UNDERWAY"],
     ["Permission denied", "E_PVE_WRITE"],
     ["no response within 40 s", "E_TUNE_WRITE"],
   ])("reports %p as %s, and does not try again", async (reason, code) => {
@@ -62,7 +62,7 @@ describe("waiting for the lock on corosync.conf", () => {
   });
 
   test("tries again until a stale lock has expired", async () => {
-    const failures = ["another program is changing it", "another program is changing it"];
+    const failures = ["LOCKED", "LOCKED"];
     const { corosync } = open({ [LOCK]: "" }, failures);
     const messages: string[] = [];
     await corosync.untilUnlocked((message) => messages.push(message));

@@ -19,7 +19,7 @@ export function fakeChangePve(
     const [path, next] = [`/etc/pve/${decodeURIComponent(name)}`, text(is)];
     paths.push(path);
     if (files.get(path) === next) continue;
-    if (files.get(path) !== text(was)) stdout += `${name}: it was changed meanwhile\n`;
+    if (files.get(path) !== text(was)) stdout += `${name}: CHANGED\n`;
     else if (next === undefined) files.delete(path);
     else for (const one of name === "corosync.conf" ? [path, LOCAL_CONF] : [path]) files.set(one, next);
   }
