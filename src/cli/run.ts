@@ -3,20 +3,20 @@
  * change to a host passes. With --dry-run the gate is closed, and only the commands of src/host/read-only.ts may run.
  */
 
-import { isWarning } from "../format.ts";
 import { untilTestsGiveWay } from "../activity/test-failovers.ts";
 import { type Cluster, openCluster } from "../cluster/cluster.ts";
 import { UserError } from "../errors.ts";
+import { isWarning } from "../format.ts";
 import { closedGate, type Gate, openGate } from "../host/gate.ts";
 import { type Host, openHost } from "../host/host.ts";
 import { interrupted, outliveTerminal, type StopPoint, stopBetweenChanges } from "../host/interrupt.ts";
 import { localTransport, ownHost, THIS_HOST } from "../host/local.ts";
 import { type Journal, noJournal, openJournal, redact } from "../host/log.ts";
+import { planJson, type ShownPlan } from "../host/plan.ts";
 import { pollUntil } from "../host/run.ts";
 import { lockRun, lockSettings } from "../host/run-lock.ts";
 import { APPLY_UNIT, leaveSession, leftoversOf } from "../host/session.ts";
 import type { Guide, Ui } from "../host/ui.ts";
-import { type ShownPlan, planJson } from "../host/plan.ts";
 import { VERSION } from "../version.ts";
 import type { changeFlags, Given, readOnlyFlags } from "./command.ts";
 import { guideOnTerminal } from "./guide.ts";

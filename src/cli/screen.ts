@@ -1,8 +1,8 @@
-import { linesBelow, type PlannedStep } from "../host/plan.ts";
 import { renderUnicodeCompact } from "uqr";
 import { wrap, wrapMarked } from "../format.ts";
 import { clock } from "../host/clock.ts";
 import { redact } from "../host/log.ts";
+import { linesBelow, type PlannedStep } from "../host/plan.ts";
 import { type Phase, type Progress, SILENT_PHASE, type Together } from "../host/ui.ts";
 
 export interface Screen extends Progress, Together {

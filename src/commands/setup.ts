@@ -1,4 +1,3 @@
-import { asSetup } from "../host/advised.ts";
 import { z } from "zod";
 import { typedCommand } from "../cli/argv.ts";
 import { defineCommand, type Flags, type Given, readFlags } from "../cli/command.ts";
@@ -11,6 +10,7 @@ import { readPasswords, upHere } from "../cli/up-here.ts";
 import { UserError } from "../errors.ts";
 import { counted, wrap } from "../format.ts";
 import { recordApprovedSubnets } from "../guest-network/index.ts";
+import { asSetup } from "../host/advised.ts";
 import type { Host } from "../host/host.ts";
 import { quote } from "../host/ssh.ts";
 import type { Passwords } from "../links/index.ts";

@@ -1,12 +1,12 @@
 /** Everything that `tailmox network enable` reads before its plan. Nothing here changes a node. */
 
-import { advised } from "../host/advised.ts";
 import type { Cluster } from "../cluster/cluster.ts";
 import { dropsTunnel } from "../cluster/guest-network/facts.ts";
 import { readIsolatedGuests } from "../cluster/guest-network/isolated.ts";
 import { readClusterFacts } from "../cluster/guests/cluster-facts.ts";
 import { reasonOf, UserError } from "../errors.ts";
 import { counted, formatGuests } from "../format.ts";
+import { advised } from "../host/advised.ts";
 import type { Host, Reader } from "../host/host.ts";
 import { packageSteps } from "../host/packages.ts";
 import { programSteps } from "../host/program.ts";

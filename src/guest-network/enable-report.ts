@@ -4,7 +4,14 @@ import { OPEN_TUNNEL } from "../cluster/guest-network/services.ts";
 import { whyRouter, whyUnreachable } from "../cluster/guests/reach.ts";
 import { formatGuests } from "../format.ts";
 import { SPLIT_TRUNKS } from "../placement/checks/site-bound.ts";
-import { type Card, gatewayNodeOf, type Lan, type NetworkTable, TUNNEL_PORT, refusalCode } from "../state/records/network.ts";
+import {
+  type Card,
+  gatewayNodeOf,
+  type Lan,
+  type NetworkTable,
+  refusalCode,
+  TUNNEL_PORT,
+} from "../state/records/network.ts";
 import type { EnableFacts } from "./enable-facts.ts";
 import { describeStaying } from "./enable-late.ts";
 import type { Discovery } from "./lans.ts";

@@ -88,7 +88,8 @@ function recordStep(cluster: Cluster, facts: EnableFacts): Step {
     return `${counted(lans.length, "LAN")} and the addresses of ${counted(guests.size, "guest")}`;
   };
   return {
-    name: "table", code: "enable-network",
+    name: "table",
+    code: "enable-network",
     title: `record ${recorded(facts.table)} in ${NETWORK_FILE}`,
     usually: "usually 1 s",
     do: async () => {
@@ -102,7 +103,8 @@ function recordStep(cluster: Cluster, facts: EnableFacts): Step {
 
 function serviceStep(nodes: EnableFacts["nodes"]): Step {
   return {
-    name: "service", code: "enable-network",
+    name: "service",
+    code: "enable-network",
     title: `start ${NETWORK_UNIT} on ${nodes.map(({ name }) => name).join(", ")}`,
     why: networkServicePart.why,
     usually: "usually 3 s",

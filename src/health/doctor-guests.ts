@@ -1,6 +1,5 @@
 /** The part of `tailmox doctor` that checks whether the replicated guests would start, and what failovers left out. */
 
-import { withoutMark } from "../format.ts";
 import type { Cluster } from "../cluster/cluster.ts";
 import type { GuestConfigs } from "../cluster/guests/guest-configs.ts";
 import { describeLeftOut, listLeftOut, readRecordedGuests } from "../cluster/guests/left-out.ts";
@@ -8,6 +7,7 @@ import type { Inspection } from "../cluster/inspection/inspect.ts";
 import { failoversOf, type InspectedCluster } from "../cluster/inspection/inspected.ts";
 import { planSnippets } from "../cluster/replicas/snippets.ts";
 import { UserError } from "../errors.ts";
+import { withoutMark } from "../format.ts";
 import { clock } from "../host/clock.ts";
 import { gather } from "../host/gather.ts";
 import { mapPerNode } from "../host/limit.ts";

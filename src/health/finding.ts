@@ -1,5 +1,5 @@
-import { capitalized } from "../format.ts";
 import type { InspectedCluster } from "../cluster/inspection/inspected.ts";
+import { capitalized } from "../format.ts";
 import type { Host } from "../host/host.ts";
 import { withDeadline } from "../host/run.ts";
 import { ensureStep, type Step, type StepResult } from "../host/step.ts";

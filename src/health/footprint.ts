@@ -1,7 +1,7 @@
 import type { Cluster } from "../cluster/cluster.ts";
 import type { InspectedCluster } from "../cluster/inspection/inspected.ts";
 import { reasonOf } from "../errors.ts";
-import { counted, size, wrap, capitalized } from "../format.ts";
+import { capitalized, counted, size, wrap } from "../format.ts";
 import { withDeadline } from "../host/run.ts";
 import { costOf, inOrder } from "../storage/advice.ts";
 import { archiveFootprint } from "../storage/archives/footprint.ts";

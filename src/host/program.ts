@@ -30,7 +30,10 @@ export async function programFor(host: Reader): Promise<Program> {
   const machine = (await host.run(["uname", "-m"], { timeoutMs: 20_000 })).stdout.trim();
   const arch = ARCHES[machine];
   if (arch === undefined)
-    throw noProgram(`${host.name} has an unsupported CPU architecture, "${machine}"`, "leave this host out: Proxmox VE runs on x86-64 and on arm64");
+    throw noProgram(
+      `${host.name} has an unsupported CPU architecture, "${machine}"`,
+      "leave this host out: Proxmox VE runs on x86-64 and on arm64",
+    );
   if (arch === "x64") await assertCpu(host);
   const program = found.get(arch) ?? readProgram(arch, host.name);
   found.set(arch, program);

@@ -56,7 +56,12 @@ export async function applySteps(
 ): Promise<ReadonlyMap<string, UserError>> {
   const failed = new Map<string, UserError>();
   for (const step of steps) {
-    const shown = display.step(`${all.indexOf(step) + 1} of ${all.length}`, step.name, step.usually, step.isSupporting);
+    const shown = display.step(
+      `${all.indexOf(step) + 1} of ${all.length}`,
+      step.name,
+      step.usually,
+      step.isSupporting,
+    );
     const { optional = "" } = step;
     if (failed.has(optional)) {
       shown.warn("skipped");

@@ -1,6 +1,6 @@
-import type { ShownPlan } from "./plan.ts";
 import { combined, UserError } from "../errors.ts";
 import type { Journal } from "./log.ts";
+import type { ShownPlan } from "./plan.ts";
 
 /** How a feature reports to the user and asks questions. */
 export interface Ui {

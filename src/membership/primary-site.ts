@@ -3,13 +3,13 @@
  * quorum alone. The votes in corosync.conf are the only record of the choice.
  */
 
-import { advised } from "../host/advised.ts";
 import type { Cluster } from "../cluster/cluster.ts";
 import { withShownLock } from "../cluster/shown-lock.ts";
 import { type Sites, siteWith } from "../cluster/sites/sites.ts";
 import { fencingWarnings, formatVoters } from "../cluster/votes.ts";
 import { UserError } from "../errors.ts";
 import { counted } from "../format.ts";
+import { advised } from "../host/advised.ts";
 import type { Host } from "../host/host.ts";
 import { backupPath } from "../host/host.ts";
 import { newerThere } from "../host/program.ts";
@@ -137,7 +137,8 @@ async function guardSteps(hosts: readonly Host[], primary: Host): Promise<Step[]
   const steps = await partSteps(holdServicePart, hosts, hosts);
   if ((await hasCurrentDropIn(primary)) || (await newerThere(primary, VERSION))) return steps;
   const dropIn: Step = {
-    name: "corosync drop-in", isSupporting: true,
+    name: "corosync drop-in",
+    isSupporting: true,
     title: `let ${primary.name} wait briefly for the other node at boot, before it starts guests`,
     usually: "usually 1 s",
     do: (_, onProgress) => corosyncOrder().do(primary, onProgress),

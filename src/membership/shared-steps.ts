@@ -6,7 +6,8 @@ import { hasStartUnit, removeStartUnit } from "../quorum/no-quorum/unit.ts";
 export function backupStep(directory: string, contents = "/etc/pve"): Step {
   const title = `back up ${contents} to ${directory}`;
   return {
-    name: "backup", isSupporting: true,
+    name: "backup",
+    isSupporting: true,
     title,
     usually: "usually 2 s",
     do: async (host) => {

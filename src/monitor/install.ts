@@ -1,7 +1,7 @@
-import { advised } from "../host/advised.ts";
 import { readMembership } from "../cluster/membership.ts";
 import { UserError } from "../errors.ts";
 import { MONITOR_HTTPS_PORT, serveHttps } from "../health/dashboard-address.ts";
+import { advised } from "../host/advised.ts";
 import type { Host, Reader } from "../host/host.ts";
 import { PROGRAM } from "../host/programs.ts";
 import { commandFailed, type Failure, ownProgram, runOrThrow, waitFor } from "../host/run.ts";

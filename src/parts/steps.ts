@@ -133,7 +133,8 @@ export async function settingSteps(
   if (error) throw error;
   const differing = changes.filter(([{ key }, value]) => texts.get(key) !== value);
   const store: Step = {
-    name: "settings", code: "store-settings",
+    name: "settings",
+    code: "store-settings",
     title: differing.map(describeChange).join("; "),
     usually: "usually 1 s",
     async do() {
@@ -146,7 +147,8 @@ export async function settingSteps(
     },
   };
   const apply: Step = {
-    name: "nodes", isSupporting: true,
+    name: "nodes",
+    isSupporting: true,
     title: "apply the settings on every node",
     usually: "usually 5-30 s",
     do: async () => resultOfReports(await applyOnAll(cluster, parts)),

@@ -1,6 +1,6 @@
-import { advised } from "../host/advised.ts";
 import { z } from "zod";
 import { UserError } from "../errors.ts";
+import { advised } from "../host/advised.ts";
 import type { Reader } from "../host/host.ts";
 import { line, parseJson } from "../host/json.ts";
 import { isMissing } from "../host/run.ts";

@@ -9,8 +9,8 @@
  * - corosync/, ha/ and replication/ are what `cluster.corosync`, `cluster.ha` and `cluster.replication` are made of.
  */
 
-import { advised } from "../host/advised.ts";
 import { UserError } from "../errors.ts";
+import { advised } from "../host/advised.ts";
 import type { Host, Reader, SshLogin } from "../host/host.ts";
 import { rememberLast } from "../host/remember-last.ts";
 import { openZfs, type Zfs } from "../storage-tools/zfs/zfs.ts";

@@ -1,6 +1,6 @@
-import { advised } from "../host/advised.ts";
 import { UserError } from "../errors.ts";
 import { lastLines } from "../format.ts";
+import { advised } from "../host/advised.ts";
 import type { Host, Reader, Writer } from "../host/host.ts";
 import { type Failure, pollUntil, runOrThrow, SYNC_MS, waitFor } from "../host/run.ts";
 import type { Step } from "../host/step.ts";
@@ -21,7 +21,9 @@ interface PublishAddressSpec {
 export function publishAddress({ node, address, renewCertificate }: PublishAddressSpec): Step {
   const certificate = renewCertificate ? "; renew the node's certificate and restart the web interface" : "";
   return {
-    name: "restart pve-cluster", plainTitle: "switch Proxmox to the tailnet address, which can renew its certificate and restart its web interface",
+    name: "restart pve-cluster",
+    plainTitle:
+      "switch Proxmox to the tailnet address, which can renew its certificate and restart its web interface",
     title: `restart pve-cluster so that ${node} advertises ${address}${certificate}`,
     usually: renewCertificate ? "usually 5-10 s" : "usually 2 s",
     // A run that was interrupted after the restart has left a certificate for the old address.

@@ -1,6 +1,6 @@
-import { advised } from "../host/advised.ts";
 import { UserError } from "../errors.ts";
 import { lastLines } from "../format.ts";
+import { advised } from "../host/advised.ts";
 import type { Argv, Host, Reader, Writer } from "../host/host.ts";
 import { type Failure, runOrThrow, waitFor } from "../host/run.ts";
 import { unix } from "../host/unix-text.ts";

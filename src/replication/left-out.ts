@@ -52,7 +52,8 @@ export async function toldSteps({ here }: ClusterConfig, plans: readonly Replica
   });
   if (untold.length === 0) return [];
   const step: Step = {
-    name: "left-out disks", code: "record-left-out",
+    name: "left-out disks",
+    code: "record-left-out",
     title: `record what is left out of ${formatGuests(untold.map(({ guest }) => guest.id))}, so that only a change causes an alert`,
     usually: "usually under 1 s",
     async do() {

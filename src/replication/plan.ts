@@ -1,4 +1,3 @@
-import type { Loss } from "../host/plan.ts";
 import { basename, dirname } from "node:path/posix";
 import { activitiesOf } from "../activity/activity.ts";
 import { readActivityFacts } from "../activity/read.ts";
@@ -17,6 +16,7 @@ import { obstacleOf, summaryOf, throwAll, UserError } from "../errors.ts";
 import { interval, longTime, size } from "../format.ts";
 import { clock } from "../host/clock.ts";
 import type { Host } from "../host/host.ts";
+import type { Loss } from "../host/plan.ts";
 import type { Plan, Step } from "../host/step.ts";
 import { holdServicePart } from "../parts/holds.ts";
 import { partSteps } from "../parts/steps.ts";
@@ -320,9 +320,9 @@ export function syncNotes(planned: readonly PlannedSync[], toChange = "add --sch
   const perGb = longTime(sendingMs(1e9, Math.min(...planned.map(({ sync }) => sync.mbit))));
   const line =
     `After the initial sync, ${isByProxmox ? "Proxmox updates" : "jobs update"} the replicas ${ages.join(" or ")}. Each GB of changes takes ${perGb} to send.` +
-      (planned.some(({ sync }) => sync.schedule === undefined)
-        ? ` To change the schedule, ${toChange}, such as "*/5" (every 5 min) or "2:30" (daily).`
-        : "");
+    (planned.some(({ sync }) => sync.schedule === undefined)
+      ? ` To change the schedule, ${toChange}, such as "*/5" (every 5 min) or "2:30" (daily).`
+      : "");
   return [
     { code: "sync-schedule", subjects: [...schedules], lines: [line] },
     ...new Set(planned.flatMap(({ facts, sync }) => rateNotes(facts, sync.limitMbit))),

@@ -1,12 +1,12 @@
 /** The changing actions of `tailmox replicate`. Each one plans, asks for consent, and applies its plan. */
 
-import { linesOf } from "../host/plan.ts";
 import type { Cluster } from "../cluster/cluster.ts";
 import { REPLICATION_PART } from "../cluster/replicas/remembered.ts";
 import { UserError } from "../errors.ts";
 import type { GuestProtection } from "../health/index.ts";
 import { fixesOf, formatVerdict, protectionReport } from "../health/index.ts";
 import { clock } from "../host/clock.ts";
+import { linesOf } from "../host/plan.ts";
 import { applySteps, type Plan } from "../host/step.ts";
 import { agreed, type Consent, type Ui } from "../host/ui.ts";
 import { settingSteps } from "../parts/steps.ts";

@@ -43,7 +43,9 @@ export function logPlan(journal: Journal, plan: ShownPlan): void {
 }
 
 export function forOwner(steps: readonly PlannedStep[]): PlannedStep[] {
-  return steps.flatMap((step) => (step.isSupporting ? [] : { ...step, title: step.plainTitle ?? step.title }));
+  return steps.flatMap((step) =>
+    step.isSupporting ? [] : { ...step, title: step.plainTitle ?? step.title },
+  );
 }
 
 /** An indented line, such as a fix, belongs to the line before it. */

@@ -37,7 +37,9 @@ function furtherSteps({ covers = [] }: Stage, { steps }: ShownPlan): PlannedStep
 export function withConsent(stage: Stage, agreed: Preview, ui: Ui): Ui {
   const shown = paragraphsOf(agreed.losses);
   const wasShown = (paragraph: readonly Loss[]) =>
-    shown.some((one) => one.length === paragraph.length && one.every((loss, at) => covers(loss, paragraph[at])));
+    shown.some(
+      (one) => one.length === paragraph.length && one.every((loss, at) => covers(loss, paragraph[at])),
+    );
   const newIn = <Line extends Loss>(lines: readonly Line[]) =>
     paragraphsOf(lines).flatMap((paragraph) => (wasShown(paragraph) ? [] : paragraph));
   let hasNewWarning = false;

@@ -140,8 +140,7 @@ async function runWithOnePlan(
   }
   for (const stage of chosen) {
     const preview = previews.get(stage);
-    if (preview)
-      await runIfMissing(stage, { ...setup, ui: withConsent(stage, preview, ui) }, failures);
+    if (preview) await runIfMissing(stage, { ...setup, ui: withConsent(stage, preview, ui) }, failures);
     else if (stage.offer === undefined) await runIfMissing(stage, setup, failures);
   }
 }

@@ -1,6 +1,5 @@
 /** What the stages of `tailmox setup` have in common. A stage only strings together the steps of other features. */
 
-import type { StepCode } from "../host/plan.ts";
 import { type Cluster, openCluster } from "../cluster/cluster.ts";
 import { readClusterFacts } from "../cluster/guests/cluster-facts.ts";
 import type { Sites } from "../cluster/sites/sites.ts";
@@ -8,6 +7,7 @@ import type { UserError } from "../errors.ts";
 import { clock } from "../host/clock.ts";
 import { refuseChange } from "../host/gate.ts";
 import { type Host, withClosedGate } from "../host/host.ts";
+import type { StepCode } from "../host/plan.ts";
 import type { Consent, Guide, Ui } from "../host/ui.ts";
 import { failsOverUnasked } from "../placement/selection.ts";
 import type { GuestSetup } from "../pve/guests/guest.ts";

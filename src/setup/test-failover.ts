@@ -102,7 +102,8 @@ async function leaveForLater(
     bootMs: options.bootTimeout,
   };
   const step: Step = {
-    name: "later test", code: "test-guest",
+    name: "later test",
+    code: "test-guest",
     title: `test ${named(syncing)} in the background, when the initial sync has ended`,
     usually: "usually 1 s",
     do: () => requestFirstTest(cluster, request).then(() => "it follows the initial sync"),

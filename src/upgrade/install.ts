@@ -1,6 +1,6 @@
-import { advised } from "../host/advised.ts";
 import { UserError } from "../errors.ts";
 import { lastLines } from "../format.ts";
+import { advised } from "../host/advised.ts";
 import { clock } from "../host/clock.ts";
 import type { Argv, Host, Reader } from "../host/host.ts";
 import { plain } from "../host/log.ts";

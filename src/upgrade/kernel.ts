@@ -3,8 +3,9 @@
  * without the first pin the default would be the newest kernel, and a power cycle would change nothing. Both pins are
  * removed once the node is back in the cluster (docs/dev/facts/proxmox.md#reboots).
  */
-import { advised } from "../host/advised.ts";
+
 import { UserError } from "../errors.ts";
+import { advised } from "../host/advised.ts";
 import { type BootChoice, NEXT_BOOT_PIN, readBootChoices, UNPIN } from "../host/boot-choice.ts";
 import type { Host, Reader, Writer } from "../host/host.ts";
 import { type Failure, runOrThrow } from "../host/run.ts";

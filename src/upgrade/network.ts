@@ -1,11 +1,11 @@
 /** Decides whether a node will reach the cluster again after a reboot (docs/dev/facts/proxmox.md#reboots). */
 
-import { advised } from "../host/advised.ts";
 import type { InspectedCluster } from "../cluster/inspection/inspected.ts";
 import { inspectedSiteOf } from "../cluster/inspection/sites.ts";
 import { UserError } from "../errors.ts";
 import { lastLines } from "../format.ts";
 import { needsTailnetForQuorum } from "../health/index.ts";
+import { advised } from "../host/advised.ts";
 import type { Reader } from "../host/host.ts";
 import { TRY_CONNECT } from "../host/programs.ts";
 import { isSameLan } from "../host/same-lan.ts";

@@ -4,7 +4,6 @@
  * the user presses Ctrl-C, the guests are started again and the node stays up.
  */
 
-import { advised } from "../host/advised.ts";
 import { activitiesOf } from "../activity/activity.ts";
 import { readActivityFacts } from "../activity/read.ts";
 import { hindranceTo, refuseFor } from "../activity/rules.ts";
@@ -14,6 +13,7 @@ import type { InspectedCluster } from "../cluster/inspection/inspected.ts";
 import { plannedOffline } from "../cluster/inspection/votes.ts";
 import { reasonOf, UserError } from "../errors.ts";
 import { formatGuests, lastLines } from "../format.ts";
+import { advised } from "../host/advised.ts";
 import type { Host } from "../host/host.ts";
 import { assertNotStopped } from "../host/interrupt.ts";
 import { pollUntil } from "../host/run.ts";
@@ -130,7 +130,11 @@ async function assertAtRest(cluster: Cluster, { name }: Host, running: readonly 
   for (const guest of running) {
     const busy = hindranceTo("reboot", guest, activitiesOf(facts, guest));
     const what = `${name} was updated but not rebooted, because ${guest.title} is locked or busy`;
-    refuseFor(busy && { ...busy, fix: `${busy.fix}. Then run ${advised("upgrade")} again` }, "E_UPGRADE", what);
+    refuseFor(
+      busy && { ...busy, fix: `${busy.fix}. Then run ${advised("upgrade")} again` },
+      "E_UPGRADE",
+      what,
+    );
   }
 }
 

@@ -3,7 +3,6 @@
  * so it leaves both to the node's own shutdown and boot (docs/howto/upgrade.md#a-router-or-dns-server-that-runs-as-a-guest).
  */
 
-import { withoutMark } from "../format.ts";
 import { type NeededGuest, neededAmong } from "../cluster/guests/boot-needs.ts";
 import { inspectedNeeds } from "../cluster/guests/probed-needs.ts";
 import { readNeeds } from "../cluster/guests/read-needs.ts";
@@ -11,6 +10,7 @@ import type { InspectedCluster } from "../cluster/inspection/inspected.ts";
 import { inspectedSiteOf, inspectedSites } from "../cluster/inspection/sites.ts";
 import { votesOf } from "../cluster/inspection/votes.ts";
 import { UserError } from "../errors.ts";
+import { withoutMark } from "../format.ts";
 import type { Host, Reader } from "../host/host.ts";
 import { applyOn, shortfallsOf } from "../parts/steps.ts";
 import { isSet } from "../pve/guests/config.ts";

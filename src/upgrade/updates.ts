@@ -1,6 +1,6 @@
-import { advised } from "../host/advised.ts";
 import { UserError } from "../errors.ts";
 import { lastLines, size } from "../format.ts";
+import { advised } from "../host/advised.ts";
 import { parseFreeBytes } from "../host/free-space.ts";
 import type { Reader } from "../host/host.ts";
 import { plain } from "../host/log.ts";

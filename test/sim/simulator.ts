@@ -1,4 +1,3 @@
-import { linesBelow } from "../../src/host/plan.ts";
 import { spyOn } from "bun:test";
 import { basename, join } from "node:path";
 import { Glob } from "bun";
@@ -10,6 +9,7 @@ import type { Gate } from "../../src/host/gate.ts";
 import { openGate } from "../../src/host/gate.ts";
 import type { Host } from "../../src/host/host.ts";
 import { noJournal } from "../../src/host/log.ts";
+import { linesBelow } from "../../src/host/plan.ts";
 import { formatState } from "../../src/host/state-file.ts";
 import type { Ask, Ui } from "../../src/host/ui.ts";
 import { DROP_IN_FILES } from "../../src/membership/steps/corosync-drop-in.ts";

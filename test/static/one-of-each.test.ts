@@ -53,7 +53,51 @@ test.each([
   expect(STORAGE_TYPES.test(code) || CONTENT_TYPES.test(code)).toBe(expected);
 });
 
+/** The fields that hold our own sentences. `likely` and `reason` often quote another program, which may be matched. */
+const SENTENCE = "(?:message|fix|title|why|what|detail|headline|refusal)";
+/** Removing a final full stop and joining lines do not depend on the wording. */
+const MATCHES_SENTENCE = new RegExp(
+  String.raw`\b${SENTENCE}\??\.(?:includes|startsWith|endsWith|match|replace|replaceAll)\((?!/\\\.\$/|"\\n")` +
+    String.raw`|\.(?:test|exec)\((?:\w+\??\.)*${SENTENCE}\b`,
+);
+
+test.each([
+  ['error.message.includes("is locked")', true],
+  ['step.title.replace(/^the /, "")', true],
+  ["/^run /.test(finding?.fix)", true],
+  ['message.replace(/\\.$/, "")', false],
+  ['stderr.includes("dataset is busy")', false],
+])("whether %s matches one of our sentences is recognized", (code, expected) => {
+  expect(MATCHES_SENTENCE.test(code)).toBe(expected);
+});
+
+const FOREIGN = "The text is another program's.";
+
 const RULES: readonly Rule[] = [
+  {
+    what: "matching our own sentences, which only the reader of a stored format may do",
+    pattern: MATCHES_SENTENCE,
+    home: ["state/records/"],
+    except: {
+      "cli/prompt.ts": FOREIGN,
+      "membership/up/refusal-messages.ts": FOREIGN,
+      "program.ts": FOREIGN,
+      "pve/pmxcfs.ts": FOREIGN,
+      "tailnet/cli/login.ts": FOREIGN,
+      "commands/help-": "It searches the manual.",
+      "health/finding.ts": "It keeps the name of a node from being capitalized.",
+      "health/situation/answer.ts": "It sets off the command in a fix, which another node may have stored.",
+      "host/unattended.ts": "It keeps routine writes out of a service's log.",
+      "monitor/notify.ts": "It makes a title fit for an HTTP header.",
+      "monitor/page/sections.tsx": "It does not repeat a command that the fix has named.",
+      "replication/auto/": "It fills in the placeholder VMID, once it knows which guests share a fix.",
+    },
+  },
+  {
+    what: "recognizing the mark of a warning",
+    pattern: /\.(?:startsWith|includes|replace|slice)\("!!|\/\^(?:\(\?:)?!!/,
+    home: ["format.ts"],
+  },
   {
     what: "the age of a recorded time, which may lie in the future",
     pattern:

@@ -29,7 +29,8 @@ export interface HostsFileSpec {
 export function hostsFile({ node, address, before, entries }: HostsFileSpec): Step {
   const now = before === undefined ? "" : ` (${before} becomes ${node}.lan)`;
   return {
-    name: "hosts file", plainTitle: "point the names of the nodes to their tailnet addresses",
+    name: "hosts file",
+    plainTitle: "point the names of the nodes to their tailnet addresses",
     title:
       before === address
         ? `add the names of all nodes to ${HOSTS}`
@@ -91,7 +92,8 @@ const HOSTS = "/etc/hosts";
 /** cloud-init regenerates /etc/hosts at every boot, so its template needs the same entries. */
 export function hostsTemplate({ entries }: { readonly entries: readonly HostsEntry[] }): Step {
   return {
-    name: "cloud-init", isSupporting: true,
+    name: "cloud-init",
+    isSupporting: true,
     title: `add the same names to ${HOSTS_TEMPLATE}`,
     why: "cloud-init regenerates /etc/hosts from this template at every boot (manage_etc_hosts)",
     usually: "usually under 1 s",

@@ -1,5 +1,5 @@
-import { advised } from "../../host/advised.ts";
 import { UserError } from "../../errors.ts";
+import { advised } from "../../host/advised.ts";
 import type { Host, Reader } from "../../host/host.ts";
 import {
   formatLanFallback,

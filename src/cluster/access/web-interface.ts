@@ -1,5 +1,5 @@
-import { advised } from "../../host/advised.ts";
 import { UserError } from "../../errors.ts";
+import { advised } from "../../host/advised.ts";
 import type { Argv, Host, Reader, Writer } from "../../host/host.ts";
 import { maskedAmong } from "../../host/mask.ts";
 import { poll, type RunResult } from "../../host/run.ts";
@@ -120,7 +120,8 @@ function failed(likely: string, fix: string): UserError {
  */
 export function fetchCertificate(dnsName: string, { toFiles }: { toFiles: boolean }): Step {
   return {
-    name: "certificate", code: "certificate",
+    name: "certificate",
+    code: "certificate",
     title: `fetch a certificate for ${dnsName} through Tailscale`,
     why: PUBLISHES_HOSTNAME,
     usually: "usually 5-30 s",
@@ -253,7 +254,8 @@ function notSet(likely: string): UserError {
 export function scheduleRenewal(spec: { node: string; dnsName: string }): Step {
   const files = renewalUnits(spec);
   return {
-    name: "renewal", isSupporting: true,
+    name: "renewal",
+    isSupporting: true,
     title: `renew the certificate automatically (${RENEWAL_TIMER})`,
     why: "it is valid for 90 days",
     usually: "usually 1 s",

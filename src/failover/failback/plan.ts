@@ -1,8 +1,8 @@
 /** Plans an ordinary failback: the migrations to all original nodes, merged into the guests' start order. */
 
-import { linesOf } from "../../host/plan.ts";
 import type { Cluster } from "../../cluster/cluster.ts";
 import { clock } from "../../host/clock.ts";
+import { linesOf } from "../../host/plan.ts";
 import type { Step } from "../../host/step.ts";
 import { planMigrations } from "../../migrate/migrate.ts";
 import { findMigrations, type Migration, type MigrationRequest } from "../../migrate/plan.ts";

@@ -1,10 +1,10 @@
 /** Lets a failover and its test start guests from an older point than their replica's last sync. */
 
-import { withoutMark } from "../../format.ts";
 import { endExchange, endSwitch } from "../../activity/pauses.ts";
 import { hasBreakableLock } from "../../activity/rules.ts";
 import type { Cluster } from "../../cluster/cluster.ts";
 import { obstacleOf, reasonOf } from "../../errors.ts";
+import { withoutMark } from "../../format.ts";
 import type { Left, Placed } from "../../placement/assess.ts";
 import { readSetup } from "../../pve/guests/guest.ts";
 import type { PveNode } from "../../pve/nodes.ts";
@@ -34,11 +34,7 @@ export async function withPoints<T extends Placed>(cluster: Cluster, all: readon
       );
       const point = choosePoint(own, guest.id, word);
       const plan = await planSwitch(cluster, { ...guest, home: node }, point, found, false);
-      const remarks = [
-        ...planned.remarks,
-        ...explainChoice(word, point),
-        ...plan.remarks.map(withoutMark),
-      ];
+      const remarks = [...planned.remarks, ...explainChoice(word, point), ...plan.remarks.map(withoutMark)];
       placed.push({ ...planned, point, copiedMs: point.timeMs, remarks });
     });
     if (error) left.push({ guest, why: `on ${node}, ${reasonOf(error)} (${error.fix})` });

@@ -249,7 +249,8 @@ export function testGuest(
 ): Step {
   const { guest, node: target, unknowns, restore } = planned;
   return {
-    name: `guest ${guest.id}`, code: "test-guest",
+    name: `guest ${guest.id}`,
+    code: "test-guest",
     title: `${restore ? "restore" : "start"} a clone of ${guest.title} on ${target}, check that it boots, and delete it`,
     usually: restore ? formatExpectedTime(restore) : "usually under 1 min",
     optional: guest.id,

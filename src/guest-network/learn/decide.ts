@@ -10,7 +10,6 @@ import { isHostOf } from "./subnet.ts";
 type Source = NonNullable<Card["addressFrom"]>;
 type Choice = Pick<Card, "address" | "addressFrom" | "refusal">;
 
-
 /** The record of a card that is on its home LAN. `before` is its present record. */
 export function decideCard(table: NetworkTable, lan: Lan, before: Card | undefined, seen: Observation): Card {
   const { guest, key, mac } = seen;

@@ -1,8 +1,8 @@
-import { capitalized } from "../../format.ts";
 import type { Inspection } from "../../cluster/inspection/inspect.ts";
 import type { InspectedCluster } from "../../cluster/inspection/inspected.ts";
 import { readUnreadable, type UnreadableFile } from "../../cluster/inspection/probed-state.ts";
 import { reasonOf } from "../../errors.ts";
+import { capitalized } from "../../format.ts";
 import { withDeadline } from "../../host/run.ts";
 import { isClusterWide } from "../../host/state-file.ts";
 import { identityOf } from "../../state/problem.ts";

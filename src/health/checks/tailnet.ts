@@ -1,7 +1,7 @@
-import { capitalized } from "../../format.ts";
 import { coveredLanFix, coveredLans } from "../../cluster/access/subnet-routes.ts";
 import type { InspectedCluster, InspectedNode } from "../../cluster/inspection/inspected.ts";
 import { qdeviceHost, votesOf } from "../../cluster/inspection/votes.ts";
+import { capitalized } from "../../format.ts";
 import { inTailnetRange } from "../../ip.ts";
 import { sameName } from "../../pve/types.ts";
 import { isOnLan } from "../../state/records/network.ts";

@@ -6,7 +6,7 @@ import { inspectedSites } from "../../cluster/inspection/sites.ts";
 import { inspectedPrimary, votesOf } from "../../cluster/inspection/votes.ts";
 import { formatSite } from "../../cluster/sites/arguments.ts";
 import { siteWith } from "../../cluster/sites/sites.ts";
-import { counted, listed, longTime, capitalized } from "../../format.ts";
+import { capitalized, counted, listed, longTime } from "../../format.ts";
 import { isCovered, whyLocked } from "../../quorum/no-quorum/coverage.ts";
 import { dueStart, isOpen, willBeStarted } from "../../state/records/failovers.ts";
 import { sentenceOf } from "../finding.ts";

@@ -1,6 +1,6 @@
-import { advised } from "../../host/advised.ts";
 import type { Cluster } from "../../cluster/cluster.ts";
 import { UserError } from "../../errors.ts";
+import { advised } from "../../host/advised.ts";
 import type { Host } from "../../host/host.ts";
 import { timeWrite } from "../../pve/files/probes.ts";
 import { readUplinks } from "../../state/records/bandwidth.ts";

@@ -1,6 +1,6 @@
-import { advised } from "../../host/advised.ts";
 import { coveredLanFix, coveredLans, type Routing, readRouting } from "../../cluster/access/subnet-routes.ts";
 import type { Finding, Obstacle } from "../../cluster/peers.ts";
+import { advised } from "../../host/advised.ts";
 import { CHECK_TIME_SERVICE, type ClockSkew } from "../../host/clock-skew.ts";
 import type { Reader, TcpAnswer } from "../../host/host.ts";
 import { type Lan, readLans } from "../../host/network.ts";

@@ -1,5 +1,5 @@
-import { advised } from "../../host/advised.ts";
 import type { Finding, Obstacle } from "../../cluster/peers.ts";
+import { advised } from "../../host/advised.ts";
 import type { KnetStats } from "../../pve/corosync/cmap.ts";
 import type { BeaconAnswer, Echo } from "../discovery/beacon-client.ts";
 import { LINK0_PORT } from "../discovery/beacon-protocol.ts";

@@ -1,7 +1,7 @@
-import { advised } from "../../host/advised.ts";
 import { createSocket } from "node:dgram";
 import { readMembership } from "../../cluster/membership.ts";
 import { UserError } from "../../errors.ts";
+import { advised } from "../../host/advised.ts";
 import type { Host } from "../../host/host.ts";
 import { waitFor } from "../../host/run.ts";
 import { linkPort } from "../../pve/corosync/conf.ts";

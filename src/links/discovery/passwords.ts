@@ -1,6 +1,6 @@
-import { advised } from "../../host/advised.ts";
 import { type Called, findPeer, isCalled } from "../../cluster/peers.ts";
 import { UserError } from "../../errors.ts";
+import { advised } from "../../host/advised.ts";
 import { givenLines } from "../../host/given-file.ts";
 import { keepSecret } from "../../host/log.ts";
 import { answersTo } from "../../host/names.ts";

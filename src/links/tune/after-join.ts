@@ -33,7 +33,8 @@ export async function timeoutsStep(
   });
   if (changes.length === 0) return undefined;
   return {
-    name: "timers", plainTitle: "adjust the cluster's timeouts to the distance between the nodes",
+    name: "timers",
+    plainTitle: "adjust the cluster's timeouts to the distance between the nodes",
     title: `adjust corosync's timeouts on all nodes: ${formatChanges(changes)}`,
     why: `${changes[0]?.why}. The change is rolled back unless the cluster stays stable for 20 s`,
     usually: "usually 60 s",

@@ -1,6 +1,6 @@
-import { advised } from "../../host/advised.ts";
 import { throwAll, UserError } from "../../errors.ts";
 import { formatGuests } from "../../format.ts";
+import { advised } from "../../host/advised.ts";
 import { clock } from "../../host/clock.ts";
 import type { Host, Reader } from "../../host/host.ts";
 import { pollUntil } from "../../host/run.ts";

@@ -1,5 +1,5 @@
-import { advised } from "../../host/advised.ts";
 import { UserError } from "../../errors.ts";
+import { advised } from "../../host/advised.ts";
 import type { Reader } from "../../host/host.ts";
 import { unix } from "../../host/unix-text.ts";
 import { parseGuestConfig } from "../../pve/guests/config.ts";

@@ -1,5 +1,5 @@
-import { advised } from "../../host/advised.ts";
 import { UserError } from "../../errors.ts";
+import { advised } from "../../host/advised.ts";
 import type { Argv, Reader, Writer } from "../../host/host.ts";
 import { runOrThrow } from "../../host/run.ts";
 import type { Step } from "../../host/step.ts";
@@ -45,7 +45,8 @@ export function renumberGuests(node: string, renumberings: readonly Renumbering[
     .map(({ tool, from, to }) => `${formatGuest({ tool, id: from })} -> ${to}`)
     .join(", ");
   return {
-    name: "renumber", code: "renumber-guests",
+    name: "renumber",
+    code: "renumber-guests",
     title: `assign new VMIDs and rename the disks: ${list}`,
     why: "VMIDs must be unique in a cluster; existing backups keep the old VMID",
     usually: "usually 5 s per guest",

@@ -1,5 +1,5 @@
-import { advised } from "../../host/advised.ts";
 import { obstacleOf, throwAll } from "../../errors.ts";
+import { advised } from "../../host/advised.ts";
 import type { Host } from "../../host/host.ts";
 import { applySteps, type Step } from "../../host/step.ts";
 import { agreed } from "../../host/ui.ts";

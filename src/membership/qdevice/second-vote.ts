@@ -27,7 +27,8 @@ export function setVotes(
 ): Step {
   const title = votes === 2 ? `give ${node} a second vote` : `take the second vote from ${node}`;
   return {
-    name: "votes", code: "set-votes",
+    name: "votes",
+    code: "set-votes",
     title,
     usually: "usually 5 s",
     async do(_, onProgress) {

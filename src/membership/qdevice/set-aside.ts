@@ -7,12 +7,12 @@
  * first and deleted last, so `tailmox up` on any node finishes an interrupted change, and `tailmox doctor` reports it.
  */
 
-import { advised } from "../../host/advised.ts";
 import { isIPv4 } from "node:net";
 import type { Cluster } from "../../cluster/cluster.ts";
 import type { Voter } from "../../cluster/votes.ts";
 import { combined, obstacleOf, UserError } from "../../errors.ts";
 import { counted } from "../../format.ts";
+import { advised } from "../../host/advised.ts";
 import type { Host } from "../../host/host.ts";
 import { packageSteps } from "../../host/packages.ts";
 import { concurrently } from "../../host/run.ts";
@@ -244,7 +244,8 @@ async function putBack(cluster: Cluster, nodes: readonly Host[], onProgress: OnP
   const error = await obstacleOf(async () => {
     await concurrently(starting, startDevice);
     const silent = await untilVoting(nodes, 60_000);
-    if (silent.length > 0) throw await noVote(qdevice.address, silent, nodes, `run ${advised("up")} on any node`);
+    if (silent.length > 0)
+      throw await noVote(qdevice.address, silent, nodes, `run ${advised("up")} on any node`);
   });
   if (!error) return;
   if (!known.isConfigured) await takeOut(cluster, nodes, qdevice);

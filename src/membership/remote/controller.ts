@@ -1,10 +1,10 @@
 import { readMembership } from "../../cluster/membership.ts";
 import { UserError } from "../../errors.ts";
 import type { Host } from "../../host/host.ts";
+import type { ShownPlan } from "../../host/plan.ts";
 import { copyProgram, hasProgram, newerThere, otherCopies, programFor } from "../../host/program.ts";
 import { PROGRAM } from "../../host/programs.ts";
 import { agreed, type Phase } from "../../host/ui.ts";
-import type { ShownPlan } from "../../host/plan.ts";
 import { formatMembership } from "../../links/index.ts";
 import { readLocalNode } from "../../pve/node.ts";
 import { isSameCluster } from "../../pve/types.ts";

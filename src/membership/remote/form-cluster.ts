@@ -94,7 +94,9 @@ async function createCluster(controller: Controller, hosts: readonly InTailnet[]
     if (!end) continue;
     const needless = end.plans
       .flatMap(({ notes = [] }) => notes)
-      .filter(({ code, subjects }) => code === "ignored-peer" && subjects.some((one) => visible.includes(one)))
+      .filter(
+        ({ code, subjects }) => code === "ignored-peer" && subjects.some((one) => visible.includes(one)),
+      )
       .flatMap(({ lines }) => lines);
     const plans = end.plans.map((plan) => ({
       ...plan,

@@ -1,9 +1,9 @@
 import { messageOf, throwAll, UserError } from "../../errors.ts";
 import type { Host } from "../../host/host.ts";
 import { assertNotStopped } from "../../host/interrupt.ts";
+import type { ShownPlan } from "../../host/plan.ts";
 import type { Program } from "../../host/program.ts";
 import { type Consent, type Phase, SILENT_PHASE, type Together, type Ui } from "../../host/ui.ts";
-import type { ShownPlan } from "../../host/plan.ts";
 import type { LocalNode } from "../../pve/node.ts";
 import type { ClusterStatus, Membership } from "../../pve/types.ts";
 import { siteFlagFor } from "../up/site.ts";

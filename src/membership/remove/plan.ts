@@ -147,9 +147,7 @@ export function planRemoval(
         (guest) => `${guest}: HA moved the guest, and the disk may exist only on ${node}.`,
       ),
       ...(outOfHa.length > 0
-        ? [
-            `HA will no longer manage ${outOfHa.join(", ")}. To add a guest to HA again, use ha-manager add.`,
-          ]
+        ? [`HA will no longer manage ${outOfHa.join(", ")}. To add a guest to HA again, use ha-manager add.`]
         : []),
       ...(facts.qdevice?.notes ?? []),
       ...facts.network.warnings,

@@ -223,7 +223,21 @@ async function readFacts(
     ...(await planVotes(cluster, status, staying, reached)),
   };
   const outOfHa = partingResources((await here.text(HA_RESOURCES)) ?? "", parting);
-  return { ...nodes, guests, parting, ha, outOfHa, jobs, takenByHa, diskless, rights, going, keys, knownBy, device };
+  return {
+    ...nodes,
+    guests,
+    parting,
+    ha,
+    outOfHa,
+    jobs,
+    takenByHa,
+    diskless,
+    rights,
+    going,
+    keys,
+    knownBy,
+    device,
+  };
 }
 
 async function planVotes(

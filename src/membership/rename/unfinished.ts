@@ -1,8 +1,8 @@
 /** Recognizes a rename that tailmox or the owner has begun. */
 
-import { advised } from "../../host/advised.ts";
 import { throwAll, UserError } from "../../errors.ts";
 import { formatGuests } from "../../format.ts";
+import { advised } from "../../host/advised.ts";
 import type { Host, Reader } from "../../host/host.ts";
 import type { Plan } from "../../host/step.ts";
 import { readConfigFiles } from "../../pve/guests/guest.ts";

@@ -1,5 +1,5 @@
-import { advised } from "../../host/advised.ts";
 import { UserError } from "../../errors.ts";
+import { advised } from "../../host/advised.ts";
 import { clock } from "../../host/clock.ts";
 import { type Argv, BACKUPS, type Writer } from "../../host/host.ts";
 import { assertUnmasked } from "../../host/mask.ts";

@@ -4,8 +4,8 @@
  * script, because it need not have tailmox. A larger cluster keeps its quorum, and needs none of this.
  */
 
-import { advised } from "../../host/advised.ts";
 import { UserError } from "../../errors.ts";
+import { advised } from "../../host/advised.ts";
 import type { Host } from "../../host/host.ts";
 import type { Failure } from "../../host/run.ts";
 import { fillIn } from "../../host/script.ts";

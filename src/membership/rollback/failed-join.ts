@@ -1,6 +1,6 @@
-import { advised } from "../../host/advised.ts";
 import { readMembership } from "../../cluster/membership.ts";
 import { messageOf } from "../../errors.ts";
+import { advised } from "../../host/advised.ts";
 import type { Host } from "../../host/host.ts";
 import { poll, pollUntil, withDeadline } from "../../host/run.ts";
 import { votesOf } from "../../links/index.ts";

@@ -16,7 +16,8 @@ const AWAIT_PATH = "/etc/systemd/system/corosync.service.d/tailmox-await-peer";
  */
 export function corosyncOrder(): Step {
   return {
-    name: "corosync drop-in", isSupporting: true,
+    name: "corosync drop-in",
+    isSupporting: true,
     title: "install a systemd drop-in for corosync",
     why: "at boot, it fetches the newest corosync.conf from the other nodes; at shutdown, corosync stops before Tailscale",
     usually: "usually 1 s",

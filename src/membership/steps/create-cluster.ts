@@ -41,7 +41,8 @@ interface CreateSpec {
 export function createCluster(spec: CreateSpec): Step {
   const { node, clusterName, address } = spec;
   return {
-    name: "create", code: "create-cluster",
+    name: "create",
+    code: "create-cluster",
     title: `create the cluster "${clusterName}" (link0 ${address}, node ID ${FIRST_ID}) with corosync timeouts for a WAN`,
     why: WHY_TIMEOUTS,
     usually: "usually 5 s",

@@ -1,7 +1,7 @@
-import { advised } from "../../host/advised.ts";
 import { withClusterLock } from "../../cluster/lock.ts";
 import { readMembership } from "../../cluster/membership.ts";
 import { reasonOf, UserError } from "../../errors.ts";
+import { advised } from "../../host/advised.ts";
 import { backupPath, type Host, type Writer } from "../../host/host.ts";
 import { type Failure, runOrThrow, waitFor } from "../../host/run.ts";
 import { readState } from "../../host/state-file.ts";

@@ -14,11 +14,11 @@
 // - Joined: systemd removes `joining` as soon as pvecm reports success. From then on, nothing restores this host.
 // - Done: `up` has verified the cluster and disarmed the rollback. The backup is kept.
 
-import { advised } from "../../host/advised.ts";
 import { readMembership } from "../../cluster/membership.ts";
 import type { RingPosition } from "../../cluster/peers.ts";
 import { UserError } from "../../errors.ts";
 import { timeSpan } from "../../format.ts";
+import { advised } from "../../host/advised.ts";
 import { clock } from "../../host/clock.ts";
 import type { Host, HostKey, Writer } from "../../host/host.ts";
 import type { Step } from "../../host/step.ts";
@@ -70,7 +70,8 @@ export function joinCluster(spec: JoinSpec): Step {
   const { cluster, through, ringPosition, importedGuests } = spec;
   const nodeId = ringPosition ? ` (node ID ${ringPosition.nodeid})` : "";
   return {
-    name: `join through ${through.name}`, code: "join-cluster",
+    name: `join through ${through.name}`,
+    code: "join-cluster",
     title: `join "${cluster.name}" through ${through.name}${nodeId}${importedGuests === undefined ? "" : `, importing ${importedGuests}`}`,
     ...(ringPosition?.why !== undefined && { why: ringPosition.why }),
     usually: "usually 10-20 s",

@@ -1,8 +1,8 @@
-import { advised } from "../../host/advised.ts";
 import { randomUUID } from "node:crypto";
 import { open, unlink } from "node:fs/promises";
 import { UserError } from "../../errors.ts";
 import { lastLines, timeSpan } from "../../format.ts";
+import { advised } from "../../host/advised.ts";
 import { clock } from "../../host/clock.ts";
 import type { Argv, Host, Reader, Writer } from "../../host/host.ts";
 import { stopAsked } from "../../host/interrupt.ts";
@@ -168,8 +168,7 @@ function assertLoggedIn(answer: LoginAnswer, { loginServer, timeouts }: LoginSpe
 
 const FIXES: Record<Exclude<LoginAnswer["kind"], "ok">, string> = {
   "key refused": "create a new auth key (reusable, pre-approved, with the tag),",
-  "tags refused":
-    "use an auth key that has the tag, or add the tag to tagOwners in the tailnet policy;",
+  "tags refused": "use an auth key that has the tag, or add the tag to tagOwners in the tailnet policy;",
   "nobody came": "check that this host can reach the control server,",
   failed: "check tailscale status and journalctl -u tailscaled,",
 };

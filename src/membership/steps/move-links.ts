@@ -145,7 +145,10 @@ async function untilWhole(
     const faults = await faultsOf(ring, text);
     if (faults.length === 0) return { faults, isOver: true };
     ring.onProgress(`${description}: ${faults[0]?.what}`);
-    return { faults, isOver: needsQuorum && faults.some(({ isDown }) => isDown) && !(await areQuorate(ring.all)) };
+    return {
+      faults,
+      isOver: needsQuorum && faults.some(({ isDown }) => isDown) && !(await areQuorate(ring.all)),
+    };
   };
   const { faults } = await pollUntil(ring.linkTimeoutMs, 500, read, ({ isOver }) => isOver);
   return faults.map(({ what }) => what);
@@ -157,7 +160,8 @@ export function readLinksDown(
   text: string,
   needed?: readonly number[],
 ): Promise<string[]> {
-  const read = async () => (await faultsOf({ all, needed }, text)).flatMap(({ what, isDown }) => (isDown ? what : []));
+  const read = async () =>
+    (await faultsOf({ all, needed }, text)).flatMap(({ what, isDown }) => (isDown ? what : []));
   return pollUntil(10_000, 1_000, read, ({ length }) => length === 0);
 }
 

@@ -1,8 +1,8 @@
-import { advised } from "../../host/advised.ts";
 import { distributeNames, readHosts } from "../../cluster/access/hosts-steps.ts";
 import { editHosts, namesForNode, namesOfAll } from "../../cluster/hosts-file.ts";
 import { messageOf } from "../../errors.ts";
 import { counted } from "../../format.ts";
+import { advised } from "../../host/advised.ts";
 import { BACKUPS, type Host } from "../../host/host.ts";
 import { poll } from "../../host/run.ts";
 import type { Step, StepResult } from "../../host/step.ts";
@@ -28,7 +28,8 @@ export type ReachNode = (member: ClusterNode) => Promise<Host | string>;
 /** Adds this host's name to /etc/hosts on every node, and the names of all nodes on this host. */
 export function updateNodeNames(spec: NodeNamesSpec): Step {
   return {
-    name: "node names", isSupporting: true,
+    name: "node names",
+    isSupporting: true,
     title: `add ${spec.node} to /etc/hosts on ${spec.lackedBy?.join(", ") ?? "the other nodes"}`,
     usually: "usually 2-5 s",
     check: async () => spec.lackedBy?.length === 0,

@@ -1,7 +1,7 @@
-import { advised } from "../../host/advised.ts";
 import { withClusterLock } from "../../cluster/lock.ts";
 import { readMembership } from "../../cluster/membership.ts";
 import { UserError } from "../../errors.ts";
+import { advised } from "../../host/advised.ts";
 import type { Host } from "../../host/host.ts";
 import { type Failure, runOrThrow, waitFor } from "../../host/run.ts";
 import type { Step } from "../../host/step.ts";

@@ -1,10 +1,10 @@
-import { advised } from "../../host/advised.ts";
 import { neededAmong } from "../../cluster/guests/boot-needs.ts";
 import { readNeeds } from "../../cluster/guests/read-needs.ts";
 import { readMembership } from "../../cluster/membership.ts";
 import { guestsOnTheWay, inProvidersNat } from "../../cluster/underlay.ts";
 import { obstacleOf, throwAll, UserError } from "../../errors.ts";
 import { formatGuests } from "../../format.ts";
+import { advised } from "../../host/advised.ts";
 import { clockAdvice, readClockSync } from "../../host/clock-skew.ts";
 import { readFreeBytes } from "../../host/free-space.ts";
 import type { Host, Reader } from "../../host/host.ts";

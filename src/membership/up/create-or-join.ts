@@ -1,7 +1,7 @@
-import { advised } from "../../host/advised.ts";
 import { readMembership } from "../../cluster/membership.ts";
 import type { Peer } from "../../cluster/peers.ts";
 import { UserError } from "../../errors.ts";
+import { advised } from "../../host/advised.ts";
 import { poll } from "../../host/run.ts";
 import { applySteps, type Step } from "../../host/step.ts";
 import { agreed } from "../../host/ui.ts";

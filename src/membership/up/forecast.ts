@@ -1,8 +1,8 @@
-import { advised } from "../../host/advised.ts";
 import type { RingPosition } from "../../cluster/peers.ts";
 import { awayIn, withoutAway } from "../../cluster/planned-absence.ts";
 import { formatMayFail, type Spare, spareOf } from "../../cluster/votes.ts";
 import { UserError } from "../../errors.ts";
+import { advised } from "../../host/advised.ts";
 import type { Reader } from "../../host/host.ts";
 import {
   fullMesh,

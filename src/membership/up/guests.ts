@@ -1,6 +1,6 @@
-import { advised } from "../../host/advised.ts";
 import { throwAll, UserError } from "../../errors.ts";
 import { counted } from "../../format.ts";
+import { advised } from "../../host/advised.ts";
 import { startupOf } from "../../pve/guests/config.ts";
 import { lowestVmid, NO_VMID_LEFT, type VmidRules } from "../../pve/guests/vmids.ts";
 import type { Restart } from "../../state/records/before-join.ts";

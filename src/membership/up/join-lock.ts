@@ -1,7 +1,7 @@
-import { advised } from "../../host/advised.ts";
 import { type HeldLock, type LockHolder, lockNodeOf, takeClusterLock } from "../../cluster/lock.ts";
 import { cannotDoWithout, isWhole } from "../../cluster/planned-absence.ts";
 import { UserError } from "../../errors.ts";
+import { advised } from "../../host/advised.ts";
 import type { Host } from "../../host/host.ts";
 import { pollUntil } from "../../host/run.ts";
 import { votesOf } from "../../links/index.ts";

@@ -1,10 +1,10 @@
 /** Decides whether this host gets another name before it becomes a node. src/membership/rename/ makes the change. */
 
-import { linesOf, type StepCode } from "../../host/plan.ts";
 import { readHosts } from "../../cluster/access/hosts-steps.ts";
 import { resolveIn } from "../../cluster/hosts-file.ts";
 import { type Called, findPeer } from "../../cluster/peers.ts";
 import { UserError } from "../../errors.ts";
+import { linesOf, type StepCode } from "../../host/plan.ts";
 import type { Plan } from "../../host/step.ts";
 import { awaitPeers, visiblePeers } from "../../links/index.ts";
 import { sameName } from "../../pve/types.ts";

@@ -1,7 +1,7 @@
-import { advised } from "../../host/advised.ts";
 import { commonCode, type Peer } from "../../cluster/peers.ts";
 import { awayIn } from "../../cluster/planned-absence.ts";
 import { combined, UserError } from "../../errors.ts";
+import { advised } from "../../host/advised.ts";
 import { votesOf } from "../../links/index.ts";
 import type { ClusterNode, ClusterStatus } from "../../pve/types.ts";
 import type { Decision, Refusal } from "./rules.ts";

@@ -1,6 +1,6 @@
-import { advised } from "../../host/advised.ts";
 import { ownNameBack, readLostName } from "../../cluster/access/own-name.ts";
 import { UserError } from "../../errors.ts";
+import { advised } from "../../host/advised.ts";
 import type { Host } from "../../host/host.ts";
 import { waitFor } from "../../host/run.ts";
 import { applySteps, type Plan } from "../../host/step.ts";

@@ -1,6 +1,5 @@
 /** `up --site`, and what `up` says about the sites. Without the option, the step that applies the settings detects them. */
 
-import { withoutMark, isWarning } from "../../format.ts";
 import { z } from "zod";
 import { openCluster } from "../../cluster/cluster.ts";
 import { detectSites } from "../../cluster/detect-sites.ts";
@@ -13,6 +12,7 @@ import {
 import { assertNoNodeName, siteChanges } from "../../cluster/sites/names.ts";
 import { readSites, siteOf, siteWith } from "../../cluster/sites/sites.ts";
 import { UserError } from "../../errors.ts";
+import { isWarning, withoutMark } from "../../format.ts";
 import type { Reader } from "../../host/host.ts";
 import type { Step } from "../../host/step.ts";
 import { SETTINGS_STATE } from "../../state/records/settings.ts";

@@ -5,9 +5,9 @@
  * power failure before that, the automatic rollback makes the host standalone and starts its guests.
  */
 
-import { advised } from "../../host/advised.ts";
 import { type NeededGuest, neededAmong } from "../../cluster/guests/boot-needs.ts";
 import { readNeeds } from "../../cluster/guests/read-needs.ts";
+import { advised } from "../../host/advised.ts";
 import type { Host } from "../../host/host.ts";
 import { isMasked } from "../../host/mask.ts";
 import { programSteps } from "../../host/program.ts";
@@ -115,7 +115,8 @@ function storeStep(hosts: readonly ChangedHost[], member: Host, mode: StartMode)
 
 function installStep(hosts: readonly ChangedHost[]): Step {
   return {
-    name: "guests at boot", isSupporting: true,
+    name: "guests at boot",
+    isSupporting: true,
     title: `install tailmox and ${START_UNIT} on ${hosts.map(({ name }) => name).join(", ")}`,
     why: 'it starts guests with "Start at boot" if the node boots without quorum',
     usually: "usually 3 s",
@@ -158,10 +159,10 @@ export async function routerRisks(
 }
 
 function notChosen(): StartObstacle {
- return {
-  why: "start-without-quorum is off",
-  fix: `run ${advised("up")} again with --start-without-quorum all`,
-};
+  return {
+    why: "start-without-quorum is off",
+    fix: `run ${advised("up")} again with --start-without-quorum all`,
+  };
 }
 
 /** Returns undefined if all these guests would start without quorum. */

@@ -1,7 +1,7 @@
-import { advised } from "../../host/advised.ts";
 import { isIP, isIPv4 } from "node:net";
 import { subnetRoutes } from "../../cluster/access/subnet-routes.ts";
 import { resolveIn } from "../../cluster/hosts-file.ts";
+import { advised } from "../../host/advised.ts";
 import type { Host, Reader } from "../../host/host.ts";
 import { readRoute, resolveName } from "../../host/network.ts";
 import type { Step } from "../../host/step.ts";

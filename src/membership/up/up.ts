@@ -16,9 +16,9 @@
  * A host that is in no cluster yet has no `Cluster`, so the phases call the functions of src/pve/ with a plain `Host`.
  */
 
-import { advised } from "../../host/advised.ts";
 import type { Finding } from "../../cluster/peers.ts";
 import { combined, detailsOf, obstacleOf, throwAll, UserError } from "../../errors.ts";
+import { advised } from "../../host/advised.ts";
 import type { Host } from "../../host/host.ts";
 import { applySteps, type Plan, type Step } from "../../host/step.ts";
 import { agreed } from "../../host/ui.ts";

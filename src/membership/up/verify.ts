@@ -1,6 +1,6 @@
-import { advised } from "../../host/advised.ts";
 import { missingVotes, withoutAway } from "../../cluster/planned-absence.ts";
 import { messageOf, UserError } from "../../errors.ts";
+import { advised } from "../../host/advised.ts";
 import type { Host, Reader } from "../../host/host.ts";
 import { concurrently, pollUntil } from "../../host/run.ts";
 import type { Phase, Progress } from "../../host/ui.ts";

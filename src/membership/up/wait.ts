@@ -1,6 +1,6 @@
-import { advised } from "../../host/advised.ts";
 import { lockHolder } from "../../cluster/lock.ts";
 import { timeSpan } from "../../format.ts";
+import { advised } from "../../host/advised.ts";
 import { clock } from "../../host/clock.ts";
 import { stopAsked } from "../../host/interrupt.ts";
 import { fingerprint } from "../../host/ssh.ts";

@@ -1,14 +1,14 @@
-import { advised } from "../../host/advised.ts";
-import type { Loss, Note } from "../../host/plan.ts";
 import { isIPv4 } from "node:net";
 import { readLoginProblems } from "../../cluster/access/root-login.ts";
 import type { HostsEntry } from "../../cluster/hosts-file.ts";
 import type { Peer } from "../../cluster/peers.ts";
 import { fencingWarnings, votersWith } from "../../cluster/votes.ts";
 import { UserError } from "../../errors.ts";
+import { advised } from "../../host/advised.ts";
 import { readHostsManager } from "../../host/cloud-init.ts";
 import type { Host, Reader } from "../../host/host.ts";
 import { resolveName } from "../../host/network.ts";
+import type { Loss, Note } from "../../host/plan.ts";
 import { unix } from "../../host/unix-text.ts";
 import { HA_RESOURCES, hasHaResources } from "../../pve/ha/resources.ts";
 import { inStorages } from "../../pve/remote-servers.ts";
@@ -143,10 +143,9 @@ function ignoredPeer({ name, address, verdict, obstacles }: Peer): Note {
       // ssh ends its messages with a full stop.
       message.replace(/\.$/, ""),
   );
-  const line = (
+  const line =
     `Without ${name} (${address}), as requested: ${seen.join("; ")}. If that host is already in a cluster, ` +
-    "you will have two separate clusters."
-  );
+    "you will have two separate clusters.";
   return { code: "ignored-peer", subjects: [address], lines: [line] };
 }
 

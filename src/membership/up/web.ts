@@ -1,4 +1,3 @@
-import { advised } from "../../host/advised.ts";
 import {
   askPort443,
   fetchCertificate,
@@ -10,6 +9,7 @@ import {
 import { readWebModes, recordWebMode } from "../../cluster/access/web-mode.ts";
 import type { HostsEntry } from "../../cluster/hosts-file.ts";
 import { UserError } from "../../errors.ts";
+import { advised } from "../../host/advised.ts";
 import type { Host } from "../../host/host.ts";
 import type { Step } from "../../host/step.ts";
 import { tryTls, untilSteady } from "../../host/tls.ts";

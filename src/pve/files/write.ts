@@ -177,7 +177,9 @@ export async function changePve(
   });
   if (exitCode === 0) return [];
   const failures = stdout.split("\n").filter(Boolean);
-  return (failures.length > 0 ? failures : [stderr.trim() || `${writer.name} did not respond`]).map(failureIn);
+  return (failures.length > 0 ? failures : [stderr.trim() || `${writer.name} did not respond`]).map(
+    failureIn,
+  );
 }
 
 /** change-pve.pl prints a path, followed by a code or by the system's message. */

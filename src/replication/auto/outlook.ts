@@ -1,9 +1,9 @@
 /** Says in the plan of automatic replication how full each pool will be, and about how much history fits. */
 
-import type { Loss, Note } from "../../host/plan.ts";
 import { dirname } from "node:path/posix";
 import { capacityAfter, poolTitle, snapshotNeeds } from "../../cluster/storages/space.ts";
 import { counted, size } from "../../format.ts";
+import type { Loss, Note } from "../../host/plan.ts";
 import { type Capacity, percentOf, roomBefore } from "../../space/limits.ts";
 import { RESTORE_POINTS } from "../../state/settings/keys.ts";
 import { nameOnTarget } from "../../storage/names.ts";
@@ -72,10 +72,7 @@ export function outlookNotes(pools: readonly PoolOutlook[]): Loss[] {
     bytes: pools.map(({ totalBytes, freeBytes }) => totalBytes - freeBytes),
     lines: ["After the initial sync:", ...rows],
   };
-  return [
-    note,
-    ...(pools.some(({ historyDays }) => historyDays !== null) ? [assumption] : []),
-  ];
+  return [note, ...(pools.some(({ historyDays }) => historyDays !== null) ? [assumption] : [])];
 }
 
 function raisesAlert(pool: PoolOutlook): boolean {

@@ -11,7 +11,6 @@
  * job needs "Skip replication" on one of its disks.
  */
 
-import { linesOf } from "../../host/plan.ts";
 import type { Cluster } from "../../cluster/cluster.ts";
 import { readClusterFacts } from "../../cluster/guests/cluster-facts.ts";
 import {
@@ -23,6 +22,7 @@ import {
 } from "../../cluster/replicas/remembered.ts";
 import { formatGuests } from "../../format.ts";
 import { isMasked } from "../../host/mask.ts";
+import { linesOf } from "../../host/plan.ts";
 import { startService } from "../../host/service.ts";
 import { isActiveOrMasked } from "../../host/unit.ts";
 import type { Part, PartStep } from "../../parts/part.ts";
@@ -48,7 +48,8 @@ export const replicationPart: Part = {
   id: REPLICATION_PART,
   title: "replication",
   settings: [AUTO_REPLICATE, REPLICATE_THIN, REPLICATE_SCHEDULE, REPLICATE_RATE, REPLICATE_WINDOW],
-  preview: async ({ cluster, settings }, before) => linesOf((await previewAuto(cluster, settings, before)).losses),
+  preview: async ({ cluster, settings }, before) =>
+    linesOf((await previewAuto(cluster, settings, before)).losses),
   async plan({ cluster, node, settings }) {
     // A job is created before it is recorded, so in this order a new job is never taken for a deleted one.
     const records = await readRecords(cluster.here);

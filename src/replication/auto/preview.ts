@@ -1,11 +1,11 @@
 /** Says what automatic replication would do on every node, for the plans of `replicate --auto` and `config set`. */
 
-import type { Loss, Note } from "../../host/plan.ts";
 import type { Cluster } from "../../cluster/cluster.ts";
 import { NO_REPLICA_TAG, readRecords } from "../../cluster/replicas/remembered.ts";
 import { UserError } from "../../errors.ts";
 import { formatGuests, size } from "../../format.ts";
 import type { Host } from "../../host/host.ts";
+import type { Loss, Note } from "../../host/plan.ts";
 import { onlineNode } from "../../quorum/splits/online.ts";
 import { skipSteps } from "../../replica-plan/skip.ts";
 import { AUTO_REPLICATE, REPLICATE_SCHEDULE, REPLICATE_THIN } from "../../state/settings/keys.ts";

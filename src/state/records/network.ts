@@ -7,12 +7,12 @@
  * list of guests does.
  */
 
-import { unix } from "../../host/unix-text.ts";
 import { isIPv4 } from "node:net";
 import { z } from "zod";
 import type { Host, Reader } from "../../host/host.ts";
 import { line } from "../../host/json.ts";
 import { parseState, type StateFile } from "../../host/state-file.ts";
+import { unix } from "../../host/unix-text.ts";
 import { parsePrefix } from "../../ip.ts";
 import { readPveFile } from "../../pve/files/pve-files.ts";
 import { nodeName } from "../../pve/membership.ts";

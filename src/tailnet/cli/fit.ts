@@ -1,5 +1,5 @@
-import { advised } from "../../host/advised.ts";
 import { throwAll, UserError } from "../../errors.ts";
+import { advised } from "../../host/advised.ts";
 import { quote } from "../../host/ssh.ts";
 import { ownLoginServer } from "./login.ts";
 import type { Prefs, TailnetFacts, TailnetNode, TailnetStatus } from "./tailnet.ts";

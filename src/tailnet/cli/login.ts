@@ -1,5 +1,5 @@
-import { advised } from "../../host/advised.ts";
 import { messageOf, UserError } from "../../errors.ts";
+import { advised } from "../../host/advised.ts";
 import { trustedFetch } from "../../host/tls.ts";
 import { unix } from "../../host/unix-text.ts";
 import { isHeadscaleKey } from "../keys.ts";

@@ -1,7 +1,7 @@
 /** Finds the hosts on which bulk transfers are reported to go wrong (docs/dev/facts/tailscale.md#kernel-70). */
 
-import { capitalized } from "../../format.ts";
 import { z } from "zod";
+import { capitalized } from "../../format.ts";
 import { adviceToRelease } from "../../host/boot-choice.ts";
 import type { Reader } from "../../host/host.ts";
 import { parseJson } from "../../host/json.ts";

@@ -1,5 +1,5 @@
-import { linesBelow } from "../../../src/host/plan.ts";
 import { basename } from "node:path";
+import { linesBelow } from "../../../src/host/plan.ts";
 import type { Ui } from "../../../src/host/ui.ts";
 import type { Invocation } from "./commands.ts";
 import type { Setup } from "./setup.ts";

@@ -60,7 +60,11 @@ describe("the report", () => {
 
   test("removes control characters from other programs' output, and limits its length", () => {
     const text = shown((screen) => {
-      screen.plan({ title: "This would change:", steps: [{ title: "join \x1b[9A\x1b[J\u009b2J\rpve1\u202e" }], losses: [] });
+      screen.plan({
+        title: "This would change:",
+        steps: [{ title: "join \x1b[9A\x1b[J\u009b2J\rpve1\u202e" }],
+        losses: [],
+      });
       screen.note(`pve2: ${"\n!! ".repeat(100_000)}`);
     });
     expect(text).not.toMatch(/[^\P{Cc}\n]|\p{Cf}/u);

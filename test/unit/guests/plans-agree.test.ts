@@ -1,6 +1,6 @@
-import { linesOf } from "../../../src/host/plan.ts";
 import { expect, test } from "bun:test";
 import { planStarts, readSurvey } from "../../../src/failover/plan/place.ts";
+import { linesOf } from "../../../src/host/plan.ts";
 import { planMigrations } from "../../../src/migrate/migrate.ts";
 import { findMigrations } from "../../../src/migrate/plan.ts";
 import { readSetup } from "../../../src/pve/guests/guest.ts";

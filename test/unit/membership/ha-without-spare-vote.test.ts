@@ -1,4 +1,3 @@
-import { linesOf, linesBelow, type ShownPlan } from "../../../src/host/plan.ts";
 import { describe, expect, test } from "bun:test";
 import { openCluster } from "../../../src/cluster/cluster.ts";
 import type { InspectedNode } from "../../../src/cluster/inspection/inspected.ts";
@@ -8,6 +7,7 @@ import { diagnose } from "../../../src/health/diagnose.ts";
 import { closedGate } from "../../../src/host/gate.ts";
 import { type Host, openHost } from "../../../src/host/host.ts";
 import { noJournal } from "../../../src/host/log.ts";
+import { linesBelow, linesOf, type ShownPlan } from "../../../src/host/plan.ts";
 import { leaveCluster } from "../../../src/membership/leave/leave.ts";
 import { setPlannedAbsence } from "../../../src/membership/planned-absence.ts";
 import { removeQdeviceHere } from "../../../src/membership/qdevice/qdevice.ts";
@@ -134,7 +134,9 @@ describe("a plan warns before HA is left without a spare vote", () => {
         Omit<Partition, "members">
       > as Partition;
       const missing = ["pve3", "pve4"].map((name) => ({ name }));
-      return linesOf(planForcedQuorum(side, missing, "/backup").losses).filter((line) => line.startsWith("!! HA"));
+      return linesOf(planForcedQuorum(side, missing, "/backup").losses).filter((line) =>
+        line.startsWith("!! HA"),
+      );
     };
     expect(recover(["pve1", "pve2"])).toEqual(about("pve1 or pve2"));
     expect(recover(["pve1"])).toEqual([]);

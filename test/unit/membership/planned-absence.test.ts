@@ -1,9 +1,9 @@
-import { linesBelow, type ShownPlan } from "../../../src/host/plan.ts";
 import { expect, test } from "bun:test";
 import { openCluster } from "../../../src/cluster/cluster.ts";
 import { openGate } from "../../../src/host/gate.ts";
 import { openHost } from "../../../src/host/host.ts";
 import { noJournal } from "../../../src/host/log.ts";
+import { linesBelow, type ShownPlan } from "../../../src/host/plan.ts";
 import { setPlannedAbsence } from "../../../src/membership/planned-absence.ts";
 import { DROP_IN_FILES } from "../../../src/membership/steps/corosync-drop-in.ts";
 import { PLANNED_ABSENCE_FILE } from "../../../src/state/records/planned-absence.ts";

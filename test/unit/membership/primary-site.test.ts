@@ -1,8 +1,8 @@
-import { linesBelow } from "../../../src/host/plan.ts";
 import { describe, expect, test } from "bun:test";
 import { statusLines } from "../../../src/commands/status.ts";
 import { diagnose } from "../../../src/health/diagnose.ts";
 import { isSerious } from "../../../src/health/doctor.ts";
+import { linesBelow } from "../../../src/host/plan.ts";
 import { leaveCluster } from "../../../src/membership/leave/leave.ts";
 import { setPlannedAbsence } from "../../../src/membership/planned-absence.ts";
 import { setPrimarySite } from "../../../src/membership/primary-site.ts";

@@ -1,17 +1,17 @@
-import type { Setup, Facts } from "../../../src/setup/stage.ts";
-import { openCluster } from "../../../src/cluster/cluster.ts";
-import { openGate } from "../../../src/host/gate.ts";
-import { localTransport } from "../../../src/host/local.ts";
-import { openHost } from "../../../src/host/host.ts";
 import { expect, test } from "bun:test";
 import { makeScreen } from "../../../src/cli/screen.ts";
+import { openCluster } from "../../../src/cluster/cluster.ts";
 import { UserError } from "../../../src/errors.ts";
+import { openGate } from "../../../src/host/gate.ts";
+import { openHost } from "../../../src/host/host.ts";
+import { localTransport } from "../../../src/host/local.ts";
 import { noJournal } from "../../../src/host/log.ts";
+import type { Note, ShownPlan } from "../../../src/host/plan.ts";
 import { agreed, type Guide } from "../../../src/host/ui.ts";
-import type { ShownPlan, Note } from "../../../src/host/plan.ts";
 import { briefProgress } from "../../../src/setup/brief.ts";
-import { withConsent, previewStage } from "../../../src/setup/one-plan.ts";
+import { previewStage, withConsent } from "../../../src/setup/one-plan.ts";
 import { replicationStage } from "../../../src/setup/replication.ts";
+import type { Facts, Setup } from "../../../src/setup/stage.ts";
 
 const sync = (guest: string, gb: number, time: string): Note => ({
   code: "initial-sync",
@@ -19,7 +19,11 @@ const sync = (guest: string, gb: number, time: string): Note => ({
   bytes: [gb * 1e9],
   lines: [`Send ${gb} GB at ${time}`, `   guest ${guest}: ${gb} GB`],
 });
-const SHOWN = [sync("100", 1, "9 Mbit/s: about 15 min"), "!! This also takes 1 GB.", "The limit is 9 Mbit/s."];
+const SHOWN = [
+  sync("100", 1, "9 Mbit/s: about 15 min"),
+  "!! This also takes 1 GB.",
+  "The limit is 9 Mbit/s.",
+];
 const RISK = new UserError("E_RISK", "a disk is missing", { likely: "why", fix: "what to do" });
 
 function afterConsent() {
@@ -40,9 +44,7 @@ function afterConsent() {
 
 test("a plan that differs only in its estimates is neither shown nor asked again", async () => {
   const { seen, confirm } = afterConsent();
-  expect(
-    await confirm({ losses: [sync("100", 1.1, "2 Mbit/s: about 1 h 13 min")] }),
-  ).toBe(true);
+  expect(await confirm({ losses: [sync("100", 1.1, "2 Mbit/s: about 1 h 13 min")] })).toBe(true);
   expect(seen).toEqual({ screen: "", asked: [] });
 });
 
@@ -81,7 +83,11 @@ test("a risk is shown, and needs a typed yes, every time", async () => {
 test("a warning is shown once, and another one keeps the same fix", () => {
   const { seen, brief } = afterConsent();
   brief.note("!! First.", "   Fix: this");
-  brief.plan({ title: "Plan", steps: [], losses: ["!! First.", "   Fix: this", "!! Second.", "   Fix: this"] });
+  brief.plan({
+    title: "Plan",
+    steps: [],
+    losses: ["!! First.", "   Fix: this", "!! Second.", "   Fix: this"],
+  });
   expect(seen.screen.match(/First|Second|Fix/g)?.join()).toBe("First,Fix,Second,Fix");
 });
 

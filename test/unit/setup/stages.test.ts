@@ -1,8 +1,8 @@
-import { noSuchNode } from "../../../src/pve/nodes.ts";
-import { asSetup } from "../../../src/host/advised.ts";
 import { afterAll, beforeEach, expect, spyOn, test } from "bun:test";
 import * as testFailover from "../../../src/failover/test-failover/test-failover.ts";
+import { asSetup } from "../../../src/host/advised.ts";
 import * as notify from "../../../src/monitor/notify.ts";
+import { noSuchNode } from "../../../src/pve/nodes.ts";
 import { STAGES } from "../../../src/setup/setup.ts";
 import { SETTINGS_STATE } from "../../../src/state/records/settings.ts";
 import {

@@ -1,8 +1,8 @@
-import { linesBelow } from "../../../../src/host/plan.ts";
 import { afterEach, beforeEach, describe, expect, mock, spyOn, test } from "bun:test";
 import * as webInterface from "../../../../src/cluster/access/web-interface.ts";
 import { problemsOf, UserError } from "../../../../src/errors.ts";
 import { noJournal } from "../../../../src/host/log.ts";
+import { linesBelow } from "../../../../src/host/plan.ts";
 import * as program from "../../../../src/host/program.ts";
 import { PROGRAM } from "../../../../src/host/programs.ts";
 import * as tls from "../../../../src/host/tls.ts";

@@ -1,9 +1,9 @@
-import { linesBelow, type ShownPlan } from "../../../../src/host/plan.ts";
 import { expect, test } from "bun:test";
 import { openCluster } from "../../../../src/cluster/cluster.ts";
 import { closedGate, type Gate, openGate } from "../../../../src/host/gate.ts";
 import { openHost } from "../../../../src/host/host.ts";
 import { noJournal } from "../../../../src/host/log.ts";
+import { linesBelow, type ShownPlan } from "../../../../src/host/plan.ts";
 import { type RemoveOptions, removeFromCluster } from "../../../../src/membership/remove/remove.ts";
 import type { ControlPlane, Device } from "../../../../src/tailnet/api/server.ts";
 import { type Answers, fakeHost } from "../../fake-host.ts";
@@ -99,7 +99,8 @@ function remove(options: RemoveOptions, answers: Answers = {}, plan: string[] = 
   const gate: Gate = options.dryRun ? closedGate : openGate(noJournal);
   const progress = {
     ...silentProgress,
-    plan: (shown: ShownPlan) => void plan.push(...shown.steps.map(({ title }) => title), ...linesBelow(shown)),
+    plan: (shown: ShownPlan) =>
+      void plan.push(...shown.steps.map(({ title }) => title), ...linesBelow(shown)),
   };
   const ui = { progress, journal: noJournal, ask: undefined, gate };
   return {

@@ -1,7 +1,7 @@
-import { linesBelow } from "../../../../src/host/plan.ts";
 import { expect, test } from "bun:test";
 import { diagnoseCluster } from "../../../../src/health/doctor.ts";
 import { HOSTS_TEMPLATE } from "../../../../src/host/cloud-init.ts";
+import { linesBelow } from "../../../../src/host/plan.ts";
 import type { Joins } from "../../../sim/programs/join.ts";
 import { type Simulator, simulate } from "../../../sim/simulator.ts";
 import {

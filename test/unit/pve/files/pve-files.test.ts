@@ -70,7 +70,9 @@ test("what somebody changed meanwhile stays, and nothing follows it", async () =
 test("a file is moved with its new text, or not at all", async () => {
   const [from, path] = ["nodes/pve1/qemu-server/100.conf", "nodes/pve2/qemu-server/100.conf"];
   const move = (was: string) => changePve(host, [[{ from, path, was, is: "name: new\n" }]], { root });
-  expect(await move("name: outdated\n")).toEqual([{ kind: "changed", reason: `${path}: it was changed meanwhile` }]);
+  expect(await move("name: outdated\n")).toEqual([
+    { kind: "changed", reason: `${path}: it was changed meanwhile` },
+  ]);
   expect([await text(from), await isThere(path)]).toEqual(["name: web\n", false]);
   expect(await move("name: web\n")).toEqual([]);
   expect([await isThere(from), await text(path)]).toEqual([false, "name: new\n"]);

@@ -1,7 +1,7 @@
-import { linesOf } from "../../../../src/host/plan.ts";
 import { expect, test } from "bun:test";
 import type { Cluster } from "../../../../src/cluster/cluster.ts";
 import { diagnoseCluster } from "../../../../src/health/doctor.ts";
+import { linesOf } from "../../../../src/host/plan.ts";
 import type { Ui } from "../../../../src/host/ui.ts";
 import { measureAfterJoin } from "../../../../src/links/bandwidth/after-join.ts";
 import { readBandwidthFacts } from "../../../../src/links/bandwidth/nodes.ts";
