@@ -73,3 +73,16 @@ export function openCluster(here: Host): Cluster {
     state: (file) => openState(here, file),
   };
 }
+
+/** The same cluster, in which `around` makes each change on any node, or refuses it by throwing. */
+export function withEachChange(
+  { here }: Cluster,
+  around: <T>(change: () => Promise<T>) => Promise<T>,
+): Cluster {
+  const guard = (host: Host): Host => ({
+    ...host,
+    ssh: (login) => guard(host.ssh(login)),
+    change: (change, apply) => around(() => host.change(change, apply)),
+  });
+  return openCluster(guard(here));
+}

@@ -40,6 +40,7 @@ import { BOOT_ID } from "../state/records/join-guard.ts";
 import { WAIT_TAG } from "../state/records/no-quorum.ts";
 import { WORKING_ALONE_STATE, type WorkingAlone } from "../state/records/working-alone.ts";
 import { readConnection } from "../tailnet/cli/tailnet.ts";
+import type { Turn } from "./lock.ts";
 
 /** Time enough for corosync to find a node that is running. */
 const CONNECTED_MS = 60_000;
@@ -91,8 +92,8 @@ export async function readWorkingAlone(here: Reader): Promise<WorkingAlone | und
   return usableState(WORKING_ALONE_STATE, await here.text(WORKING_ALONE_STATE.path));
 }
 
-/** Returns when the decision has ended. */
-export async function workAlone(cluster: Cluster): Promise<void> {
+/** Returns when the decision has ended, or when the turn is over. */
+export async function workAlone({ cluster, isOver }: Turn): Promise<void> {
   const { here } = cluster;
   let connectedMs: number | undefined;
   let said = "";
@@ -109,7 +110,10 @@ export async function workAlone(cluster: Cluster): Promise<void> {
       return "its failover no longer waits for the failed node";
     // A quorum that ends without a reboot was ended by somebody, as `recover --keep` does.
     if (decision.boot === boot) return undefined;
-    if (members.cluster?.quorate) return void (await store(here, { ...decision, boot }));
+    if (members.cluster?.quorate) {
+      await store(here, { ...decision, boot });
+      return undefined;
+    }
     const isConnected = (await readConnection(here))?.status.self.online === true;
     connectedMs = isConnected ? (connectedMs ?? clock.monotonic()) : undefined;
     if (connectedMs === undefined) sayOnce(`${here.name} waits for the tailnet before it works alone again`);
@@ -118,6 +122,7 @@ export async function workAlone(cluster: Cluster): Promise<void> {
     return undefined;
   };
   for (let decision = await readWorkingAlone(here); decision; decision = await readWorkingAlone(here)) {
+    if (await isOver()) return;
     try {
       const ending = await advance(decision);
       if (ending === undefined) await clock.sleep(ROUND_MS);

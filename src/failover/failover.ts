@@ -2,22 +2,22 @@
  * A failover starts the guests of a failed node from their replicas, without destroying what they wrote on that node
  * after their last sync. Each guest gets a record in /etc/pve (`Failover`), whose `stage` goes through these states:
  *
- *   away    The command (steps.ts) starts the service, writes the record and disables the guest's replication jobs.
- *           Only then does it reassign, adjust and start the guest. The service (../unreplicated/) waits for the failed node.
- *           If the command ends early, the service performs its remaining steps (finish.ts).
+ *   away    The command plans and asks. The executor (execute.ts) starts the service, writes the record and disables the
+ *           guest's replication jobs. Only then does it reassign, adjust and start the guest. If the command ends early,
+ *           the service runs the executor again (finish.ts). The service then waits for the failed node (unreplicated/).
  *   saving  That node is reachable again. The service has stopped the guest there and protected its volumes, and
  *           now sends their unreplicated changes to a read-only clone on the guest's new node.
  *   saved   Everything has been sent. The service checks that in ZFS, rolls the old volumes back so that they are
  *           replicas, and reverses and enables the jobs. If there was nothing to save, it deletes the record.
- *   closed  The service is done, and the saved data waits for the user (../unreplicated/saved-data.ts). Mounting the data marks
+ *   closed  The service is done, and the saved data waits for the user (unreplicated/saved-data.ts). Mounting the data marks
  *           it as "inspected", and deleting it deletes the record.
  *
  * On LVM-thin the command first makes the disks from the replica (promote.ts), and the old disks are saved where they are.
  *
- * A guest without a replica is first restored from its backup (../from-backup/restore.ts), and its old disks count as whole disks.
+ * A guest without a replica is first restored from its backup (from-backup/restore.ts), and its old disks count as whole disks.
  *
  * `tailmox failback` then migrates the guests back. A node can also find unreplicated data by itself, for example after
- * HA has moved a guest. It then opens a record in the stage "saving" (../unreplicated/holds.ts).
+ * HA has moved a guest. It then opens a record in the stage "saving" (unreplicated/holds.ts).
  */
 
 import type { Cluster } from "../cluster/cluster.ts";
@@ -25,13 +25,11 @@ import { readClusterFacts } from "../cluster/guests/cluster-facts.ts";
 import { adviceWithoutNetwork, type CardReport, cardReport } from "../cluster/guests/reach.ts";
 import { readPartitions } from "../cluster/inspection/partitions.ts";
 import { findNodeOrSite } from "../cluster/sites/arguments.ts";
-import { afterChanges, reasonOf, UserError } from "../errors.ts";
+import { reasonOf, UserError } from "../errors.ts";
 import { formatGuests } from "../format.ts";
 import { clock } from "../host/clock.ts";
 import type { Host } from "../host/host.ts";
 import { assertUnmasked } from "../host/mask.ts";
-import { restartService } from "../host/service.ts";
-import { applySteps, type Step } from "../host/step.ts";
 import { agreed, type Progress, type Ui } from "../host/ui.ts";
 import { holdServicePart } from "../parts/holds.ts";
 import { partSteps } from "../parts/steps.ts";
@@ -46,8 +44,8 @@ import {
 import { readFailovers } from "../state/records/failover-file.ts";
 import { dueStart, willBeStarted } from "../state/records/failovers.ts";
 import { isMinority, whyNotUnattended } from "./alone.ts";
-import { closingSteps } from "./cards.ts";
-import { holdService, SERVICE } from "./handover.ts";
+import { executeRun, planRun, stepsOf } from "./execute.ts";
+import { lockForCommand } from "./lock.ts";
 import { lostNotes, mustBeNamed, readLostDisks } from "./lost-disks.ts";
 import { STALE_LISTING } from "./plan/confirmed.ts";
 import { type Candidates, findGuests, formatCandidates, type Selection, unfinishedOf } from "./plan/find.ts";
@@ -63,9 +61,9 @@ import {
 import { dataRisks } from "./plan/place.ts";
 import { neededGuestWarnings, secondStartWarnings } from "./plan/second-start.ts";
 import { continueWithStorages } from "./plan/storages.ts";
-import { leftoverSteps, restoreSteps } from "./restore-steps.ts";
-import { SomeGuestsFailed } from "./start.ts";
-import { failoverSteps, unstartedGuests } from "./steps.ts";
+import { leftoverSteps, liveRestoreSteps, restoreSteps } from "./restore-steps.ts";
+import { SERVICE } from "./service-unit.ts";
+import { unstartedGuests } from "./steps.ts";
 
 export interface FailoverOptions extends Selection {
   /** The command line as the user typed it, without "tailmox". */
@@ -139,7 +137,10 @@ async function failOverOnce(
   const candidates = await findGuests(cluster, remaining, options, outage);
   const { placed, left, byHa, earlier } = candidates;
   const leftovers = await leftoverSteps(cluster, remaining, nodes, placed);
-  const restores = await restoreSteps(cluster, remaining, outage, candidates);
+  const restores = [
+    ...restoreSteps(cluster, remaining, placed),
+    ...(await liveRestoreSteps(cluster, outage, placed)),
+  ];
   const hasWork = [placed, byHa, earlier, leftovers, restores].some(({ length }) => length > 0);
   const isResumed =
     [placed, byHa, leftovers, restores].some(({ length }) => length > 0) || earlier.some(dueStart);
@@ -186,23 +187,17 @@ async function failOverOnce(
   const mustBeOff = (down.length > 0 && placed.length + shared.length > 0) || !partition.quorate;
   const check = { facts: inspection.facts, partition, nodes, shared, mayWait };
   const verdict = mustBeOff ? await checkNodeIsOff(here, check, options, ui) : "off";
-  // In those minutes, HA may have moved guests, and nodes may have come or gone.
+  // During that wait, HA may have moved guests, and nodes may have come or gone.
   if (verdict === "has waited") return failOverOnce(cluster, options, ui, false);
   const acceptRisks = [...options.acceptRisks, ...(verdict === "off, but listed" ? [STALE_LISTING] : [])];
-  const stepsFor = async (chosen: Candidates) => {
-    const steps = [
-      // It keeps a copy of /etc/pve as it is before the first change.
+  const runFor = async (chosen: Candidates) => {
+    const first = [
+      // tailmox-protect.service keeps a copy of /etc/pve as it is before the first change.
       ...(await partSteps(holdServicePart, [here])),
       ...(partition.quorate ? [] : [forceQuorum(partition)]),
-      ...(await leftoverSteps(cluster, remaining, nodes, chosen.placed)),
-      ...(await failoverSteps(cluster, remaining, { ...outage, ...lasting }, chosen, {
-        ...options,
-        acceptRisks,
-      })),
     ];
-    const restoring = await restoreSteps(cluster, remaining, outage, chosen);
-    const closing = await closingSteps(cluster, outage, chosen, unrouted);
-    return { steps, restoring, closing, all: [...steps, ...restoring, ...closing] };
+    const decision = { first, allowances: { ...options, acceptRisks }, unrouted };
+    return planRun(cluster, remaining, { ...outage, ...lasting }, chosen, decision);
   };
   const failedNodes = formatNames({ names: down });
   const facts = await readClusterFacts(here);
@@ -233,43 +228,33 @@ async function failOverOnce(
       `!! --from does not apply to ${formatGuests(moved)}, which HA or an earlier run has dealt with. Use tailmox restore afterwards.`,
     );
   const title = `Plan: fail over the guests of ${named.title}`;
-  const planned = await stepsFor(candidates);
+  const planned = await runFor(candidates);
   // Forced quorum lets HA start its guests too.
   const starting = [...moving, ...shared, ...(partition.quorate ? [] : byHa.map(({ guest }) => guest))];
   const plan = {
     command: options.command,
     title,
-    steps: planned.all,
+    steps: stepsOf(planned),
     losses,
     risks: [...dataRisks(placed, options), ...primaryRisks(partition, starting, options.acceptRisks)],
   };
   if (!(await agreed(plan, options, ui))) return { outcome: "dry run", ...result };
-  const { steps, restoring, closing, all } = earlier.some(willBeStarted)
-    ? await stepsFor(await takeFromService(cluster, remaining, nodes, candidates))
+  const run = earlier.some(willBeStarted)
+    ? await runFor(await takeFromService(cluster, remaining, nodes, candidates, ui.progress))
     : planned;
   if (placed.length > 0)
     ui.progress.note(
       "Once replication is paused, Ctrl-C does not cancel the failover: it continues in the background.",
     );
-  let notStarted: UserError | undefined;
-  await applyFailover(here, steps, ui.progress, all).catch((error: unknown) => {
-    // A guest that does not start from its replica must not keep the others from being restored. After any other error
-    // the command ends at once, because the service continues the failover only then.
-    if (!(error instanceof SomeGuestsFailed)) throw error;
-    notStarted = error;
-  });
-  const failed = await applyFailover(here, restoring, ui.progress, all);
-  const interruption = [...failed.values()].find(({ code }) => code === "E_INTERRUPTED");
-  if (!interruption) await applyFailover(here, closing, ui.progress, all);
-  if (notStarted) throw notStarted;
-  if (interruption) throw interruption;
+  const { unrestored, errors } = await executeRun(here, run, ui.progress);
+  if (errors.length > 0) throw errors[0];
   return {
     outcome: "failed over",
     ...result,
-    guests: result.guests.filter(({ guest }) => !failed.has(guest)),
+    guests: result.guests.filter(({ guest }) => !unrestored.has(guest)),
     left: [
       ...result.left,
-      ...[...failed].map(([guest, error]) => ({ guest, why: `${reasonOf(error)} (${error.fix})` })),
+      ...[...unrestored].map(([guest, error]) => ({ guest, why: `${reasonOf(error)} (${error.fix})` })),
     ],
   };
 }
@@ -289,20 +274,17 @@ async function sharedGuests(
   );
 }
 
-/** Interrupts the service that is finishing an earlier run, and leaves out what it has done since the plan was made. */
+/** Takes the lock from the service that is finishing an earlier run, and leaves out the guests that it has reassigned since the plan. */
 async function takeFromService(
   cluster: Cluster,
   remaining: readonly Host[],
   nodes: readonly string[],
   candidates: Candidates,
+  progress: Progress,
 ): Promise<Candidates> {
   const { here } = cluster;
   const unfinished = candidates.earlier.filter(willBeStarted);
-  await holdService(here, nodes);
-  // After a restart, another node's service waits for long enough to see that this node has taken its records.
-  for (const host of remaining)
-    if (host.name !== here.name && unfinished.some(({ serviceNode }) => serviceNode === host.name))
-      await restartService(host, SERVICE);
+  await lockForCommand(here, nodes, remaining, (message) => progress.note(`The failover is ${message}.`));
   // The list of guests lags by up to a second.
   await clock.sleep(1_500);
   const [{ homes }, records] = await Promise.all([cluster.config(), readFailovers(here)]);
@@ -314,20 +296,6 @@ async function takeFromService(
     placed: candidates.placed.filter(({ guest }) => !hasArrived(guest.id)),
     earlier: unfinishedOf(records, nodes),
   };
-}
-
-/** Once the steps have begun, no error ends with the exit status of a refusal. */
-export async function applyFailover(
-  here: Host,
-  steps: readonly Step[],
-  progress: Pick<Progress, "step" | "note">,
-  all = steps,
-): Promise<ReadonlyMap<string, UserError>> {
-  try {
-    return await applySteps(here, steps, progress, all);
-  } catch (error) {
-    throw afterChanges(error, "E_TAKEOVER");
-  }
 }
 
 /** Throws E_NODE_ALIVE if another partition has quorum, because this node is then the one that is isolated. */

@@ -87,7 +87,7 @@ async function judge(cluster: Cluster, node: Reader, id: string): Promise<Verdic
   const start = (await readFailovers(cluster.here, id)).find(willBeStarted);
   if (!start || !(await cluster.isOnline(guest.home)) || !(await cluster.isOnline(start.serviceNode)))
     return "left";
-  // This finishes the owner's command, whose start has to wait until no other instance uses a shared disk (finish.ts).
+  // This finishes the owner's command, whose start has to wait until no other instance uses a shared disk (next-action.ts).
   return guest.disks.some(({ isShared }) => isShared)
     ? { stopBecause: `the owner has chosen to start it on ${guest.home}, from the same shared disk` }
     : "running";

@@ -14,7 +14,6 @@ import { discardRestore, isRecordOf, readRestores, restoreDisks } from "./from-b
 import { finishLive, isLive, prepareLive } from "./from-backup/restore-live.ts";
 import { formatExpectedTime, type Restore } from "./from-backup/restore-plan.ts";
 import { stopEarlierInstance } from "./instances.ts";
-import type { Candidates } from "./plan/find.ts";
 import type { Outage } from "./plan/outage.ts";
 import type { Planned } from "./plan/place.ts";
 import { giveUpStarts } from "./start.ts";
@@ -24,11 +23,19 @@ import { failoverSteps } from "./steps.ts";
  * These follow the other steps of the failover, which have recorded it for these guests too. Each step is optional, with
  * the guest's VMID as its group, so that a failed restore does not stop the others.
  */
-export async function restoreSteps(
+export function restoreSteps(
   cluster: Cluster,
   remaining: readonly Host[],
+  placed: readonly Planned[],
+): Step[] {
+  return placed.flatMap((one) => (one.restore ? restoreGuest(cluster, remaining, one, one.restore) : []));
+}
+
+/** The steps that wait for the end of each live restore, including those that an earlier run has begun. */
+export async function liveRestoreSteps(
+  cluster: Cluster,
   { nodes, down }: Outage,
-  { placed }: Candidates,
+  placed: readonly Planned[],
 ): Promise<Step[]> {
   const { homes } = await cluster.config();
   // A live restore that an earlier failover began at the same site has ended with its node.
@@ -43,13 +50,10 @@ export async function restoreSteps(
     ...resumed.map(({ guest }) => guest),
     ...placed.flatMap(({ guest, restore }) => (restore?.isLive ? guest.id : [])),
   ];
-  return [
-    ...placed.flatMap((one) => (one.restore ? restoreGuest(cluster, remaining, one, one.restore) : [])),
-    ...[...new Set(live)].map((id) => waitForLive(cluster, id)),
-  ];
+  return [...new Set(live)].map((id) => waitForLive(cluster, id));
 }
 
-export function restoreGuest(
+function restoreGuest(
   cluster: Cluster,
   remaining: readonly Host[],
   planned: Planned,

@@ -18,7 +18,8 @@ import { readOpenFailovers } from "../state/records/failover-file.ts";
 import { dueStart, type Failover, willBeStarted } from "../state/records/failovers.ts";
 import { COMPARE_UNIT } from "../state/records/hold-units.ts";
 import { HOLDS_STATE } from "../state/records/holds.ts";
-import { SERVICE as FAILOVER_SERVICE, readRun } from "./handover.ts";
+import { readCommand } from "./lock.ts";
+import { SERVICE as FAILOVER_SERVICE } from "./service-unit.ts";
 
 export const servicesPart: Part = {
   id: "services",
@@ -88,7 +89,7 @@ async function isComparisonWaiting(cluster: Cluster): Promise<boolean> {
 
 async function areFailoversWaiting(cluster: Cluster): Promise<boolean> {
   const { here } = cluster;
-  if (await readRun(here)) return false;
+  if (await readCommand(here)) return false;
   const node = await cluster.ownName();
   const own = (await readOpenFailovers(here)).filter((one) => one.serviceNode === node);
   if (own.some(mayBeStarting)) return false;

@@ -14,6 +14,7 @@ import { updatePveFile } from "../pve/files/write.ts";
 import { startupOf } from "../pve/guests/config.ts";
 import { withNewGeneration } from "../pve/guests/generation.ts";
 import { byBootOrder, configPath, type GuestSetup, readSetup } from "../pve/guests/guest.ts";
+import { readInstance } from "../pve/guests/instance.ts";
 import { listRunning } from "../pve/membership.ts";
 import type { ClusterConfig, PveNode } from "../pve/nodes.ts";
 import { applyAdjustments } from "../state/records/adjustments.ts";
@@ -142,7 +143,7 @@ function startGuests(
         const work = async (next: (typeof ready)[number]) => {
           onProgress(next.guest.title);
           try {
-            const warning = await start(cluster, next.node, next.guest, acceptRisks);
+            const warning = await start(cluster, next, acceptRisks);
             if (warning) warnings.push({ warning });
             if (next !== ready.at(-1)) await clock.sleep(startupOf(next.guest).upMs);
           } catch (error) {
@@ -209,6 +210,12 @@ function assertNoFailures(failures: Failures, what: string): void {
   });
 }
 
+interface Prepared {
+  readonly guest: GuestSetup;
+  readonly node: PveNode;
+  readonly record: FailoverRecord | undefined;
+}
+
 /** Prepares the volumes of one node's guests, and returns the guests that can start. */
 async function prepare(
   cluster: Cluster,
@@ -217,7 +224,7 @@ async function prepare(
   guests: readonly GuestSetup[],
   failures: Failures,
   warnings: StepResult[],
-) {
+): Promise<Prepared[]> {
   const failFor = (id: string) => (error: unknown) => void failures.set(id, reasonOf(error));
   try {
     const node = await cluster.node(name);
@@ -227,6 +234,7 @@ async function prepare(
       readFailovers(node),
       readReplicas(node, storages, guests, "ZFS only"),
     ]);
+    const recordOf = (id: string) => records.findLast((one) => one.guest === id && dueStart(one));
     for (const guest of guests) {
       await createCloudInitDrives(node, guest, replicas).catch(failFor(guest.id));
       await allowIdMap(node, guest).catch(failFor(guest.id));
@@ -236,7 +244,7 @@ async function prepare(
         disks.flatMap(({ dataset = "" }) => replicas.datasets.get(dataset)?.syncedMs || []),
       );
       const isBegun = switches.some((one) => one.guest === id && one.node === name);
-      const record = records.findLast((one) => one.guest === id && dueStart(one));
+      const record = recordOf(id);
       if (!record || dueStart(record)?.fromPoint || (syncs.size < 2 && !isBegun)) continue;
       const why = await dropPartialSync(cluster, record, node).catch(failFor(id));
       if (why) warnings.push({ warning: `the disks of ${title} are from different times: ${why}` });
@@ -248,7 +256,9 @@ async function prepare(
     await driver.zfsGuard.protect(node, away).catch(async () => {
       for (const record of away) await driver.zfsGuard.protect(node, [record]).catch(failFor(record.guest));
     });
-    return guests.filter(({ id }) => !failures.has(id)).map((guest) => ({ guest, node }));
+    return guests
+      .filter(({ id }) => !failures.has(id))
+      .map((guest) => ({ guest, node, record: recordOf(guest.id) }));
   } catch (error) {
     for (const { id } of guests) failFor(id)(error);
     return [];
@@ -258,8 +268,7 @@ async function prepare(
 /** Returns a warning if the guest has started only without some of its settings. */
 async function start(
   cluster: Cluster,
-  node: PveNode,
-  guest: GuestSetup,
+  { guest, node, record }: Prepared,
   acceptRisks: readonly string[],
 ): Promise<string | undefined> {
   // A live restore starts its VM itself. If it has just failed, a start would boot the incomplete disks.
@@ -267,12 +276,23 @@ async function start(
   // The lock of a guest that runs already belongs to a task on its new node.
   if ((await listRunning(node)).includes(guest.id) && (await cluster.guests.isRunning(node, guest)))
     return undefined;
+  if (record) await assertDiskIsFree(cluster, guest, record);
   if (hasBreakableLock(guest)) await cluster.guests.unlock(node, guest);
   if (guest.settings.has("vmgenid"))
     await node.change({ what: `give guest ${guest.id} a new generation ID`, undo: "nothing" }, (writer) =>
       updatePveFile(writer, configPath(guest, node.name), (text) => text && withNewGeneration(text)),
     );
-  return startOrDoWithout(cluster, node, guest.id, () => failureOfStart(cluster, node, guest), acceptRisks);
+  const confirmedRisks = (record && dueStart(record)?.confirmed?.risks) ?? [];
+  const attempt = () => failureOfStart(cluster, node, guest);
+  return startOrDoWithout(cluster, node, guest.id, attempt, [...acceptRisks, ...confirmedRisks]);
+}
+
+/** The owner has confirmed that the failed node is off. If it is online again, it may have run the guest all along. */
+async function assertDiskIsFree(cluster: Cluster, guest: GuestSetup, { fromNode }: FailoverRecord) {
+  const hasSharedDisk = guest.disks.some(({ isShared }) => isShared);
+  if (!hasSharedDisk || fromNode === guest.home || !(await cluster.isOnline(fromNode))) return;
+  if ((await readInstance(await cluster.node(fromNode), guest.id)) !== "off")
+    throw new Error(`it uses shared storage, and still runs on ${fromNode}`);
 }
 
 async function failureOfStart(cluster: Cluster, node: PveNode, guest: GuestSetup): Promise<unknown> {

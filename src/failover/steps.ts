@@ -36,7 +36,7 @@ import { driver } from "../storage/disks.ts";
 import { hasCorrections } from "../versions/outdated.ts";
 import { keepWorkingAlone } from "./alone.ts";
 import { prepareNetwork } from "./cards.ts";
-import { holdService, releaseService, SERVICE } from "./handover.ts";
+import { lockForCommand, releaseRecords } from "./lock.ts";
 import { stopOnOldNode } from "./lost-disks.ts";
 import { type Confirmations, confirmationsOf } from "./plan/confirmed.ts";
 import type { Candidates } from "./plan/find.ts";
@@ -44,6 +44,7 @@ import { type Outage, withVerb } from "./plan/outage.ts";
 import type { Allowances, Planned } from "./plan/place.ts";
 import { promoteReplicas, startsFromVersions } from "./promote.ts";
 import { recordRouters } from "./routers.ts";
+import { SERVICE } from "./service-unit.ts";
 import { type Failures, startSteps } from "./start.ts";
 
 /**
@@ -137,16 +138,16 @@ function pauseReplication(
       why: `otherwise Proxmox would overwrite those changes when ${withVerb(nodes, "returns", "return")}`,
     }),
     usually: "usually 5 s",
-    do: async (here) => {
-      if (allowances) await recordFailover(cluster, remaining, nodes, candidates, allowances);
+    do: async (here, onProgress) => {
+      if (allowances) await recordFailover(cluster, remaining, nodes, candidates, allowances, onProgress);
       const open = (await readOpenFailovers(here)).filter((one) => nodes.includes(one.fromNode));
       assertRecorded(here, open, candidates);
       const ids = open.flatMap(({ jobs }) => jobs);
       await pauseJobs(cluster, open);
-      // The decision about each guest that tailmox moves shows the owner's consent too, but HA records none.
+      // A merge after a split needs proof of the owner's command. `recordDecisions` leaves none for a guest that HA moves.
       const notes = allowances && candidates.byHa.length > 0 ? await tryNoteRecovery(here) : [];
       const warnings = [...notes, ...(await syncAll(remaining))];
-      if (allowances) await releaseService(here, nodes);
+      if (allowances) await releaseRecords(here, nodes);
       const result =
         ids.length === 0
           ? "no jobs to pause"
@@ -163,9 +164,10 @@ async function recordFailover(
   nodes: readonly string[],
   candidates: Candidates,
   allowances: Allowances,
+  onWait: (message: string) => void,
 ): Promise<void> {
   const confirmations = await confirmationsOf(remaining, candidates.placed, allowances);
-  await holdService(cluster.here, nodes);
+  await lockForCommand(cluster.here, nodes, remaining, onWait);
   await startService(cluster.here, SERVICE);
   const config = await cluster.config();
   const { all: pauses } = await readPauses(config);

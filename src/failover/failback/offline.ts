@@ -30,9 +30,10 @@ import { dueStart, type Failover } from "../../state/records/failovers.ts";
 import type { RouterRecord } from "../../state/records/routers.ts";
 import { driver } from "../../storage/disks.ts";
 import { unlessOutOfSpace } from "../../storage-tools/pool.ts";
-import { holdService, releaseService, SERVICE } from "../handover.ts";
+import { lockForCommand, releaseRecords } from "../lock.ts";
 import { findObstacle, takeBack } from "../return-router.ts";
 import { isSameRouter, readRouters, updateRouter } from "../routers.ts";
+import { SERVICE } from "../service-unit.ts";
 import { endStarts } from "../start.ts";
 import { syncAll } from "../steps.ts";
 import type { Returning, Staying } from "./find.ts";
@@ -145,12 +146,12 @@ function giveBackStep(cluster: Cluster, returning: Returning, original: RouterRe
         onProgress("shutting it down");
         await retireCopy(cluster, returning);
         // The service would close the copy's record while the guest is still on the copy's node.
-        await holdService(here, [target]);
+        await lockForCommand(here, [target], [], onProgress);
         await startService(here, SERVICE);
         await assertStillAway(cluster, returning);
         await takeBack(cluster, original);
         await cluster.guests.hasArrived(guest.id, target);
-        await releaseService(here, [target]);
+        await releaseRecords(here, [target]);
       }
       // This writes only to /etc/pve, which any node can do for the offline one.
       await settleCards(cluster, { ...here, name: target }, guest);

@@ -1,4 +1,4 @@
-/** Records what the owner has confirmed, and keeps the service (../finish.ts) within that. */
+/** Records what the owner has confirmed, and keeps the service (../finish.ts) within that plan. */
 
 import type { Cluster } from "../../cluster/cluster.ts";
 import { readPartitions } from "../../cluster/inspection/partitions.ts";

@@ -8,7 +8,7 @@ import { plain } from "../../host/log.ts";
 import type { Step } from "../../host/step.ts";
 import { agreed, type Ui } from "../../host/ui.ts";
 import { editAdjustments, readAdjustments } from "../../state/records/adjustments.ts";
-import { applyFailover } from "../failover.ts";
+import { applyFailover } from "../execute.ts";
 import type { SavedDataOptions } from "./saved-data.ts";
 
 /** Gives up the settings that a failback would restore. It changes no guest and no disk. Returns false for a dry run. */

@@ -19,10 +19,10 @@ import type { HeldGuest } from "../../state/records/holds.ts";
 import { readOpenSwitches } from "../../state/records/switches.ts";
 import { driver } from "../../storage/disks.ts";
 import { guestOfDisk, parseVolume, shownName } from "../../storage-tools/volume-names.ts";
-import { SERVICE } from "../handover.ts";
 import { findForeignInstances } from "../instances.ts";
 import { withdrawConfirmations } from "../plan/confirmed.ts";
 import { readOwnRouters, returnRouters } from "../return-router.ts";
+import { SERVICE } from "../service-unit.ts";
 import { listCopies, retiredIn } from "./deleted/copies.ts";
 import { dropEarlier, handleDeleted } from "./deleted/handle.ts";
 import { noticeRestore } from "./deleted/restored.ts";
@@ -237,6 +237,6 @@ export async function ensureServiceRuns(here: Host): Promise<void> {
   const { exitCode, stdout } = await here.run(["systemctl", "is-active", SERVICE.unit], {
     timeoutMs: 10_000,
   });
-  // `tailmox failover` restarts the service. A start in between would make that fail.
+  // A start would make a stop or a restart fail that is in progress, as during an update.
   if (exitCode !== 0 && stdout.trim() !== "deactivating") await startService(here, SERVICE);
 }

@@ -17,7 +17,8 @@ import {
 import type { MountedVolume } from "../../storage/driver.ts";
 import { MOUNT_WARNING, mountStep } from "../../versions/clone.ts";
 import type { Naming } from "../../versions/own-snapshots.ts";
-import { applyFailover, type FailoverOptions } from "../failover.ts";
+import { applyFailover } from "../execute.ts";
+import type { FailoverOptions } from "../failover.ts";
 import { commandToDelete, copiesOf, formatDisks, planDeletion, withExistingData } from "./deletion.ts";
 import { planDiscard, withWaitingData } from "./stalled-data.ts";
 

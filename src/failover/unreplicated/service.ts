@@ -38,6 +38,7 @@ import {
 import { keepOldDisks } from "../../versions/old-disks.ts";
 import { rememberIfOff } from "../finish.ts";
 import { keepsRunning, leaveRunning, type StopOutcome, stopSecondInstance } from "../instances.ts";
+import type { Turn } from "../lock.ts";
 import { readRouters, updateRouter } from "../routers.ts";
 import { Batch } from "./batch.ts";
 import { returnSnapshots, saveThinConfig } from "./own-snapshots.ts";
@@ -53,15 +54,16 @@ const RETRY_MS = 60_000;
 /** An instance that was left running becomes a second one as soon as the owner starts the other. */
 const LEFT_RETRY_MS = 15_000;
 
-/** Works on the records of one failed node until all of them are closed. */
-export async function watchNode(cluster: Cluster, name: string): Promise<void> {
+/** Works on the records of one failed node until all of them are closed, or until the turn is over. */
+export async function watchNode({ cluster, isOver }: Turn, name: string): Promise<void> {
   const triedMs = new Map<string, number>();
   const isDue = (key: string, everyMs = RETRY_MS) => {
     if (clock.monotonic() < (triedMs.get(key) ?? -everyMs) + everyMs) return false;
     triedMs.set(key, clock.monotonic());
     return true;
   };
-  for (;;) {
+  while (!(await isOver())) {
+    // This check takes 1.5 s, which is the pause between two rounds.
     if (!(await hasCurrentFiles(cluster))) continue;
     const round = startRound(cluster);
     const open = (await readOwnRecords(cluster)).filter(({ fromNode }) => fromNode === name);

@@ -15,7 +15,7 @@ import {
 } from "../../state/records/failovers.ts";
 import { driver } from "../../storage/disks.ts";
 import { assertNamed, type Naming } from "../../versions/own-snapshots.ts";
-import { SERVICE } from "../handover.ts";
+import { SERVICE } from "../service-unit.ts";
 
 /** Returns the record with all of its changes in `savedDisks`, also those that wait. */
 export async function withWaitingData(cluster: Cluster, failover: FailoverRecord): Promise<FailoverRecord> {

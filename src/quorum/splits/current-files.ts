@@ -1,7 +1,7 @@
-import { type Cluster, openCluster } from "../../cluster/cluster.ts";
+import { type Cluster, withEachChange } from "../../cluster/cluster.ts";
 import { UserError } from "../../errors.ts";
 import { clock } from "../../host/clock.ts";
-import type { Host, Reader } from "../../host/host.ts";
+import type { Reader } from "../../host/host.ts";
 import { tryWrite } from "../../pve/files/probes.ts";
 import { hasLostChanges } from "./online.ts";
 
@@ -40,20 +40,16 @@ const completeEpochs = new WeakMap<Reader, string | undefined>();
  * Returns the cluster for work that rests on the check that has just passed. Once the membership has changed, pmxcfs may
  * have replaced the files that the work has read, so each further change on any node throws E_PVE_WRITE.
  */
-export function untilMembershipChanges({ here }: Cluster): Cluster {
+export function untilMembershipChanges(cluster: Cluster): Cluster {
+  const { here } = cluster;
   const epoch = provenEpochs.get(here);
-  const guard = (host: Host): Host => ({
-    ...host,
-    ssh: (login) => guard(host.ssh(login)),
-    async change(change, apply) {
-      if (epoch !== undefined && (await readEpoch(here)) === epoch) return host.change(change, apply);
-      throw new UserError("E_PVE_WRITE", "the cluster's membership has changed", {
-        likely: "a node has connected or disconnected",
-        fix: "wait; the service starts again from the present state",
-      });
-    },
+  return withEachChange(cluster, async (change) => {
+    if (epoch !== undefined && (await readEpoch(here)) === epoch) return change();
+    throw new UserError("E_PVE_WRITE", "the cluster's membership has changed", {
+      likely: "a node has connected or disconnected",
+      fix: "wait; the service starts again from the present state",
+    });
   });
-  return openCluster(guard(here));
 }
 
 /**

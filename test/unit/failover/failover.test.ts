@@ -206,14 +206,15 @@ describe("the order of the steps", () => {
       );
     }));
 
-  test("a running service is restarted, and idles while the records are rewritten", () =>
+  test("a running service is asked to give way before the records are rewritten, and is not restarted", () =>
     simulate({}, async (sim) => {
       await sim.addGuest("101", { replicas: ["pve2"] });
       await failPve1(sim);
       await sim.run("pve2", failover({ guests: ["101"] }));
       sim.log.length = 0;
       await sim.run("pve2", failover());
-      expectOrder(sim, /write .*failover-run/, /restart tailmox-takeover/, /write .*takeovers.json/);
+      expectOrder(sim, /write .*failover-run/, /write .*failover-request/, /write .*takeovers.json/);
+      expect(sim.logged(/(?:stop|restart) tailmox-takeover/)).toEqual([]);
     }));
 
   test("no guest moves if its job cannot be disabled", () =>

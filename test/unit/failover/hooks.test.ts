@@ -5,7 +5,7 @@ import { readAdjustments } from "../../../src/state/records/adjustments.ts";
 import { configOn } from "../../sim/programs/guests.ts";
 import { type Simulator, simulate } from "../../sim/simulator.ts";
 import { rehearse } from "./backed-up.ts";
-import { errorOf, failing, failover } from "./on-simulator.ts";
+import { errorOf, failing, failover, killBefore } from "./on-simulator.ts";
 
 const HOOK = "lxc.hook.pre-start: /root/up.sh\n";
 const TUN = "dev0: /dev/net/tun\n";
@@ -86,5 +86,13 @@ test("a hookscript's refusal holds until the owner follows the advice", () =>
     });
     expect(sim.runningOn("100")).toEqual([]);
     await start(sim, ["missing-data"]);
+    expect([sim.runningOn("100"), await leftOut(sim)]).toEqual([["pve2"], ["hookscript"]]);
+  }));
+
+test("the service starts a guest without its hookscript if the killed command had accepted that risk", () =>
+  simulate({}, async (sim) => {
+    await failAfterTest(sim, "hookscript: local:snippets/hook\n");
+    await killBefore(sim, /pct start 100/, { guests: ["100"], acceptRisks: ["missing-data"] });
+    await sim.wait(60_000);
     expect([sim.runningOn("100"), await leftOut(sim)]).toEqual([["pve2"], ["hookscript"]]);
   }));

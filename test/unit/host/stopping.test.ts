@@ -1,7 +1,7 @@
 import { expect, test } from "bun:test";
 import { readFile } from "node:fs/promises";
 import { join } from "node:path";
-import { SERVICE } from "../../../src/failover/handover.ts";
+import { SERVICE } from "../../../src/failover/service-unit.ts";
 import { openGate } from "../../../src/host/gate.ts";
 import { openHost } from "../../../src/host/host.ts";
 import { noJournal } from "../../../src/host/log.ts";
