@@ -40,11 +40,16 @@ export async function startOrDoWithout(
   if (!record || record.node === node.name) throw failure;
   const allowed = all.filter(({ isVital }) => !isVital || acceptRisks.includes(MISSING_DATA));
   const code = allowed.filter(({ isCode }) => isCode);
-  // A cause that passes, such as a lock, must not cost the guest a setting.
-  if (allowed.length > 0 && (await attempt()) === undefined) return undefined;
+  // A temporary cause, such as a lock, must not cost the guest a setting, so it is first started unchanged once more.
+  if (allowed.length > 0) {
+    const secondFailure = await attempt();
+    if (secondFailure === undefined) return undefined;
+  }
   for (const some of code.length === allowed.length ? [code] : [code, allowed]) {
     const keys = some.map(({ key }) => key);
-    if (keys.length > 0 && (await startsWithout(node, guest, record, keys, attempt)))
+    if (keys.length === 0) continue;
+    const hasStarted = await tryWithout(node, guest, record, keys, attempt);
+    if (hasStarted)
       return `${guest.title} runs without ${listed(keys)} until the failback, because ${reasonOf(failure)}`;
   }
   const vital = all.filter((one) => !allowed.includes(one)).map(({ key }) => key);
@@ -55,8 +60,8 @@ export async function startOrDoWithout(
   });
 }
 
-/** A setting is on record for as long as it is left out, wherever this is interrupted. */
-async function startsWithout(
+/** Returns whether the guest has started. A setting is on record for as long as it is left out, wherever this is interrupted. */
+async function tryWithout(
   node: PveNode,
   guest: GuestSetup,
   record: AdjustmentRecord,
@@ -80,7 +85,8 @@ async function startsWithout(
   }));
   await recordAs([...record.adjustments.filter((one) => !earlier.includes(one)), ...leftOut]);
   await changeSettings(node, guest, `leave out ${what}`, () => keys.map((key) => ({ key })));
-  if ((await attempt()) === undefined) return true;
+  const failure = await attempt();
+  if (failure === undefined) return true;
   await changeSettings(node, guest, `put back ${what}`, () =>
     keys.map((key) => ({ key, value: guest.settings.get(key) })),
   );

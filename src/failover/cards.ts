@@ -85,10 +85,12 @@ export async function closingSteps(
       title: `plug the cards of ${title}, which HA has moved, into the right bridges`,
       usually: "usually 2 s",
       optional: `cards of ${id}`,
-      do: async () =>
-        (await repairCards(cluster, id))
+      do: async () => {
+        const isRepaired = await repairCards(cluster, id);
+        return isRepaired
           ? "plugged in"
-          : { warning: "NOT changed, because the guest is busy. The network service tries again" },
+          : { warning: "NOT changed, because the guest is busy. The network service tries again" };
+      },
     }),
   );
   const ids = [...moved, ...exposed.map(({ id }) => id)];

@@ -63,7 +63,8 @@ async function stopUnlessRouter(
   if (await isRouterOf(cluster, node, guest)) return "spared";
   const verdict = await decide();
   if (typeof verdict === "string") return verdict;
-  return (await because(verdict.stopBecause, () => stopInstance(node, guest))) ? "stopped" : "off";
+  const wasRunning = await because(verdict.stopBecause, () => stopInstance(node, guest));
+  return wasRunning ? "stopped" : "off";
 }
 
 /** For when nothing may be stopped. The volumes of a running guest must not be turned into replicas then either. */

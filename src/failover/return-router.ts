@@ -159,7 +159,10 @@ export async function takeBack(cluster: Cluster, router: RouterRecord): Promise<
   const [to, text] = [configPath(own, own.home), withoutTaskLock(router.config, undefined)];
   const action = { verb: "move", object: own.title } as const;
   await here.change({ what: `keep ${own.title} on ${own.home}`, undo: UNDO, action }, async (writer) => {
-    if (!other) return void (await updatePveFile(writer, to, (present) => present ?? text));
+    if (!other) {
+      await updatePveFile(writer, to, (present) => present ?? text);
+      return;
+    }
     const from = configPath(other, other.home);
     const replaced = await readPveFile(writer, from);
     if (replaced && replaced !== text) await writer.write(backupPath(`${own.id}.conf`), replaced, 0o600);

@@ -157,7 +157,7 @@ function startGuests(
       const started = (await readFailovers(here))
         .filter(dueStart)
         .filter(({ guest }) => ids.includes(guest) && !failures.has(guest));
-      // HA would shut a guest down again whose state was "stopped".
+      // HA gets the state "started" for each guest, because it would shut one down whose earlier state was "stopped".
       await endStarts(cluster, started, "started");
       await recordFailures(cluster, failures);
       assertNoFailures(failures, `did not start${started.length > 0 ? "; the others are running" : ""}`);
@@ -273,7 +273,7 @@ async function start(
 ): Promise<string | undefined> {
   // A live restore starts its VM itself. If it has just failed, a start would boot the incomplete disks.
   if ((await readOwnRestore(cluster, guest))?.live) return undefined;
-  // The lock of a guest that runs already belongs to a task on its new node.
+  // A guest that runs already keeps its lock, which then belongs to a task on its new node.
   if ((await listRunning(node)).includes(guest.id) && (await cluster.guests.isRunning(node, guest)))
     return undefined;
   if (record) await assertDiskIsFree(cluster, guest, record);

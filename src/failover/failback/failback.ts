@@ -130,7 +130,7 @@ export async function failBack(cluster: Cluster, options: FailbackOptions, ui: U
   return { outcome: done, guests: [...moved, ...next.guests], left: [...remaining, ...full, ...next.left] };
 }
 
-/** What the other guests have brought along changes what is missing, and what deleting their saved data would free. */
+/** Plans the refused guests again, because the guests that have returned have changed the free space on their target. */
 async function presentReasons(cluster: Cluster, refused: readonly Returning[], options: FailbackOptions) {
   const reasons: Staying[] = [];
   await obstacleOf(async () => reasons.push(...(await planFailback(cluster, refused, options)).staying));

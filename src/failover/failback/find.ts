@@ -62,13 +62,13 @@ export async function findReturning(cluster: Cluster, { node, guests: named, und
     const { id, home } = guest;
     const move = moves.get(id);
     const origin = switches.get(id)?.node ?? (move?.isFailback ? move.to : failbackNodeOf(overview, guest));
-    // After several failovers, a guest returns to a node in between only if both are named.
+    // After several failovers, a guest returns to an intermediate node only if the owner names the guest and that node.
     const mayStopOver = isNamed && !switches.has(id) && !(origin && isWanted(origin));
     const stopover =
       mayStopOver && wanted?.nodes.find((name) => leftOutOn(overview.adjustments, guest, name));
     const target = stopover || origin;
     const saved = overview.failovers.findLast((one) => one.guest === id);
-    // After an undo that has kept the original instance, the last record is the copy's.
+    // After an undo that has kept the original instance, the last record is about the stopped copy, and is no failback.
     const hasFailedBack =
       saved && isOfOutage(saved) && saved.failedBack && !(saved.isChosen && saved.fromNode !== home);
     if (target !== undefined && isWanted(target)) returning.push({ guest, target });
@@ -132,7 +132,8 @@ async function findUnready(cluster: Cluster, returning: readonly Returning[]) {
         `bring ${offline} back online, then run the same command again`,
       );
     if (locked.some(({ guest }) => guest === id)) return [];
-    // running.ts has dealt with an instance that still runs on the target, so the service is about to see that it is off.
+    // running.ts has taken the guests that still run on the target. For any other guest, the obstacle "instance runs" is
+    // outdated, and the service is about to clear it.
     const isStalled = ({ obstacle, fromNode }: Failover) =>
       obstacle !== undefined && !(obstacle.kind === "instance runs" && fromNode === target);
     const stalled = open.find((one) => isStalled(one) || !online.has(one.serviceNode));

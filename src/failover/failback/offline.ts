@@ -70,7 +70,7 @@ async function findAwaited(cluster: Cluster, { guest, target }: Returning): Prom
   );
 }
 
-/** A guest is on the target after an interrupted undo, but also after an interrupted failover. */
+/** A guest that is on the target already is left from an interrupted undo only if the last decision names that node. */
 async function canContinue(cluster: Cluster, { guest, target }: Returning, record: Failover) {
   if (guest.home !== target) return cluster.isOnline(guest.home);
   return !dueStart(record) && (await readDecision(cluster.here, guest.id))?.node === target;
@@ -82,7 +82,7 @@ async function findRefusal(cluster: Cluster, { guest, target }: Returning, { ser
   const again = "then run the same command again";
   if (await lacksQuorum(here))
     return { why: `${here.name} has no quorum`, fix: `run tailmox recover, ${again}` };
-  // The record says only what this side knows.
+  // The node that ran the failover may have met `target` in another partition, which this /etc/pve would not show.
   if (home !== target && !(await cluster.isOnline(serviceNode)))
     return {
       why: `${serviceNode}, which ran its failover, is offline too, and may have turned the disks on ${target} into replicas`,
@@ -171,7 +171,7 @@ async function retireCopy(cluster: Cluster, returning: Returning): Promise<void>
   const ha = wantedHaState(guest, (await readPauses(await cluster.config())).all) ?? record.haState;
   await updateFailovers(cluster.here, [record], { haState: ha });
   await takeFromHa(cluster, [{ id, ha }]);
-  // The timer clears this for a guest that runs, so it is set only just before the shutdown.
+  // The timer clears `isBeingUndone` for a guest that runs, so it is set only just before the shutdown.
   await updateFailovers(cluster.here, [record], { isBeingUndone: true });
   if (await cluster.guests.isRunning(node, guest))
     await cluster.guests.shutdown(node, guest, { timeoutS: startupOf(guest).downS, force: true });

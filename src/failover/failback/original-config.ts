@@ -8,7 +8,7 @@ import { isUidTaken } from "../../pve/guests/taken-uids.ts";
 import { uidOf } from "../../pve/guests/uid.ts";
 import { type AdjustmentRecord, withChanges } from "../../state/records/adjustments.ts";
 
-/** The record of a failover lacks the first two, and the others describe a past state. */
+/** A failover does not record `cipassword` and `sshkeys`, and `parent` and `lock` describe a past state. */
 const NOT_RESTORED = ["cipassword", "sshkeys", "parent", "lock"];
 
 /** The present configuration with the settings that the guest had before its failover from `node`. Throws E_MOVE. */

@@ -99,7 +99,8 @@ async function findRunning(cluster: Cluster, returning: readonly Returning[], se
 /** The configuration from before the failover, with only the snapshots that the node has. */
 async function rebuildConfig(cluster: Cluster, guest: GuestSetup, node: PveNode): Promise<string> {
   const { here, storages } = await cluster.config();
-  // The original settings stay on record if HA or the owner migrates a guest back, so they may be of an earlier outage.
+  // The original settings stay on record if HA or the owner migrates a guest back, so they are used only
+  // during an open failover, or for a router.
   const isFailedOver = (await readOpenFailovers(here, guest.id)).some(
     (one) => one.fromNode === node.name && one.cause === "failover",
   );

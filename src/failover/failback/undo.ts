@@ -86,7 +86,7 @@ function undoStep(
     title: migration?.title ?? `${formatRoute(undo)}: bring its replicas up to date`,
     usually: "usually 2 min",
     async do(here, onProgress) {
-      // The last step runs every job.
+      // `finishSwitch` runs every job, and a stuck replica would make its job fail.
       if (change.stage === "planned")
         for (const job of await cluster.replication.jobs(change.guest))
           await clearStuckReplicas(cluster, job);

@@ -101,7 +101,8 @@ export async function comparePass(cluster: Cluster): Promise<HeldGuest[] | undef
   });
   const held = await returnRouters(round);
   for (const { guest } of held) toCompare.delete(guest);
-  // The node that ran the failover may be offline, and must not take these guests in a later outage.
+  // This node is back and keeps its guests. The node that ran its failover may be offline now, and must not use the
+  // owner's old confirmation in a later outage.
   await withdrawConfirmations(cluster, here.name).catch((error: unknown) => console.error(reasonOf(error)));
   const copies = await listCopies(here);
   const deleted = [...copies].flatMap(([guest, { former }]) => (former.length > 0 ? [guest] : []));
@@ -121,9 +122,10 @@ export async function comparePass(cluster: Cluster): Promise<HeldGuest[] | undef
         toCompare.get(guest) ??
         (outcome === "compare" ? poolsOf(await namesIn(node, pools), guest) : undefined);
       const config = await round.config();
-      let pending: Pending | undefined =
-        typeof outcome === "object" ? outcome : own && (await reconcile(round, config, node, guest, own));
-      // A guest with a former configuration has just been checked for a restore.
+      let pending: Pending | undefined;
+      if (typeof outcome === "object") pending = outcome;
+      else if (own) pending = await reconcile(round, config, node, guest, own);
+      // `handleDeleted` has already checked the `deleted` guests for a restore.
       if (pending?.record && !deleted.includes(guest))
         pending = (await noticeRestore(round, node, guest, pools)) ?? pending;
       if (!pending && changed.includes(guest)) pending = await dropEarlier(round, node, guest, pools);
@@ -145,9 +147,9 @@ export async function comparePass(cluster: Cluster): Promise<HeldGuest[] | undef
   await adoptSaved(cluster, pools, unfinished);
   await onThin((config) => adoptSaved(cluster, thinPoolsOf(config), unfinished));
   await ensureServiceRuns(here);
-  // Nothing would start the loop again for a hold that was taken during this pass, or renamed while it was listed.
+  // protect.sh does not start this service while it runs, so the pass looks again for what has appeared meanwhile: a hold
+  // that was taken or renamed, or the configuration of a deleted guest.
   if (held.length > 0 || mustSearchAgain || (await readProtected(here, pools)).size > 0) return held;
-  // Nor for a configuration that the script has retired without taking a hold.
   return retiredIn(await listCopies(here)).isSubsetOf(retiredIn(copies)) ? undefined : held;
 }
 
@@ -161,7 +163,7 @@ async function readProtected(here: PveNode, pools: readonly string[]): Promise<M
 
 /**
  * A guest that is not replicated has no hold, but `reconcile` has to stop its second instance all the same. Returns whether
- * an only instance may yet become a second one.
+ * this node runs a guest of another node that is off there, which becomes a second instance if that node starts it.
  */
 async function addSecondInstances(
   cluster: Cluster,

@@ -48,7 +48,7 @@ async function saveSnapshotsConfig(
   const names = [...volumes.values()].flatMap(({ snapshots }) => snapshots.map(({ name }) => name));
   if (names.length === 0) return;
   const saved = await readSavedConfig(here, failover);
-  // protect.sh may turn each of these into a later one at any moment, so they are read in this order.
+  // protect.sh may move the configuration from each of these files to a later one in the list, so this order cannot miss it.
   const texts = [
     saved,
     await readMinorityConfig(failed, guest),

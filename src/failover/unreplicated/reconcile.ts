@@ -62,7 +62,7 @@ export async function reconcile(
   );
   if (record) return { state: "saving", reason: `the changes on ${record.fromNode} have not been saved yet` };
   if (await hasConflict(cluster.here, guest)) return waiting("two guests have this VMID");
-  // `hasCurrentFiles` passes over a node that accepts no login at that moment.
+  // `hasCurrentFiles` has skipped `node` if it accepted no login at that moment, so its discarded changes are checked here.
   if ((await listLostPeriods(node)).length > 0) return waiting(NOT_MERGED);
   if (!isOwn && (await isSetAside(node, guest))) return waiting(AWAITS_OWNER);
   // A pool that the guest uses must be there on both nodes: one that is not imported would look like lost disks.
@@ -146,7 +146,8 @@ async function compare(
   const abandoned = abandonedJobs(pauses, guest, node.name);
   // An instance that runs or is starting has yet to write, so it gets a record as well.
   if (!difference.hasData && outcome === "off" && abandoned.length === 0) {
-    // The guest's node may have been off too, and then has not postponed the job. The hold makes its runs fail.
+    // A node that has changed its location must get no data. The guest's node has not postponed the job if it was off too,
+    // so the hold stays, and makes the job's runs fail.
     const move =
       home && job && propertiesOf(job.kind).hasProxmoxJobs ? await findMove(home, node) : undefined;
     if (move) return waiting(move.message);
@@ -168,7 +169,7 @@ async function compare(
     cause: "detected",
     ...(ranTwice && { ranTwice }),
   };
-  // The next pass would find the data again, but not that the guest was running.
+  // The record is written at once, because after a kill the next pass could not tell that an instance was stopped.
   if (ranTwice) await openRecords(cluster, [record]);
   const reason = `the changes on ${node.name} have not been saved yet`;
   return { state: "saving", reason, ...(!ranTwice && { record }) };

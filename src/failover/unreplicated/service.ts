@@ -1,3 +1,9 @@
+/**
+ * The service's work for a node that has failed. It waits for that node, and then takes each record through the stages
+ * "away", "saving" and "saved" (../failover.ts), one stage in each round. Here `failed` is the node that the guest has left,
+ * and `home` is the node that has it now.
+ */
+
 import { resumableJobs, resumeJobs, returnAfterFailover } from "../../activity/pauses.ts";
 import { findHindrance, mayBeMigrating } from "../../activity/read.ts";
 import type { Cluster } from "../../cluster/cluster.ts";
@@ -51,17 +57,14 @@ export async function readOwnRecords({ here }: Cluster): Promise<Failover[]> {
 }
 
 const RETRY_MS = 60_000;
-/** An instance that was left running becomes a second one as soon as the owner starts the other. */
+/** An instance that was left running on the failed node has to be stopped soon after the owner starts the guest on its new node. */
 const LEFT_RETRY_MS = 15_000;
 
 /** Works on the records of one failed node until all of them are closed, or until the turn is over. */
 export async function watchNode({ cluster, isOver }: Turn, name: string): Promise<void> {
   const triedMs = new Map<string, number>();
-  const isDue = (key: string, everyMs = RETRY_MS) => {
-    if (clock.monotonic() < (triedMs.get(key) ?? -everyMs) + everyMs) return false;
-    triedMs.set(key, clock.monotonic());
-    return true;
-  };
+  const isDue = (key: string, everyMs = RETRY_MS) =>
+    clock.monotonic() >= (triedMs.get(key) ?? -everyMs) + everyMs;
   while (!(await isOver())) {
     // This check takes 1.5 s, which is the pause between two rounds.
     if (!(await hasCurrentFiles(cluster))) continue;
@@ -84,15 +87,15 @@ export async function watchNode({ cluster, isOver }: Turn, name: string): Promis
           one.obstacle ||
           (one.stage !== "away" && (await findHindrance(config, "save", { id: one.guest }))) ||
           !(await cluster.isOnline(config.homes.get(one.guest) ?? name));
-        if (
-          !isWaiting ||
-          isDue(nameOf(one), one.obstacle?.kind === "instance runs" ? LEFT_RETRY_MS : RETRY_MS)
-        )
-          due.push(one);
+        const everyMs = one.obstacle?.kind === "instance runs" ? LEFT_RETRY_MS : RETRY_MS;
+        if (isWaiting && !isDue(nameOf(one), everyMs)) continue;
+        if (isWaiting) triedMs.set(nameOf(one), clock.monotonic());
+        due.push(one);
       }
       await advanceAll(round, name, due);
     } else {
       const due = open.filter((one) => !dueStart(one) && isDue(`jobs ${one.guest}`));
+      for (const { guest } of due) triedMs.set(`jobs ${guest}`, clock.monotonic());
       if (due.length > 0) await resumeOtherJobs(round, due);
     }
   }
@@ -112,7 +115,7 @@ async function advanceAll(cluster: Cluster, lost: string, failovers: readonly Fa
     if (hasEnded) return batch.update(failover, { endedMs: clock.now(), obstacle: undefined });
     const kind = outcome === "spared" ? "router runs" : outcome === "left" && "instance runs";
     if (kind && kind !== failover.obstacle?.kind) batch.update(failover, { obstacle: { kind } });
-    // The step from "away" only records that the node is back.
+    // The step from "away" only records that the node is back, so it is safe while the instance there still runs.
     if (outcome === "off" || (outcome === "running" && failover.stage === "away")) secured.add(failover);
   };
   const step: Step = async (batch, failed, failover) => {
@@ -132,7 +135,7 @@ async function advanceAll(cluster: Cluster, lost: string, failovers: readonly Fa
 
 type Step = (batch: Batch, failed: PveNode, failover: Failover) => Promise<void>;
 
-/** Takes a step for each record, and then records the results and the errors. One guest's records take turns. */
+/** Takes a step for each record, and then stores the results and the errors. Guests run concurrently, but the records of one guest do not. */
 async function stepAll(
   cluster: Cluster,
   lost: string,
@@ -149,7 +152,7 @@ async function stepAll(
         const code = error instanceof UserError ? error.code : undefined;
         const isTransient = code === "E_MEMBER_UNREACHED" || code === "E_PVE_WRITE";
         const kind = code === "E_COPY_ROOM" ? "no space" : "error";
-        // A node that is still booting has not imported its pools yet.
+        // A node that is still booting has not imported its pools yet, so an error counts only once corosync sees that node.
         if (!isTransient && (await cluster.isOnline(lost)))
           batch.update(failover, { obstacle: { kind, message: reasonOf(error) } });
       }
@@ -175,8 +178,8 @@ async function stopAndProtect(cluster: Cluster, failed: PveNode, failover: Failo
 }
 
 /**
- * Whether the instance on this node may turn out to be the one that continues. SSH works again before the two sides have
- * merged, and if that instance had been stopped by then, the guest would run nowhere.
+ * Whether `node` may still turn out to own the guest. After a split, SSH works again before /etc/pve has been merged. If
+ * the instance on `node` were stopped then, and the merge gave the guest to `node`, the guest would run nowhere.
  */
 async function claimsGuest({ here }: Cluster, node: Reader, guest: string): Promise<boolean> {
   const members = await readMembers(node);
@@ -205,14 +208,16 @@ async function advance(cluster: Cluster, batch: Batch, failed: PveNode, failover
   if (await findHindrance(config, "save", { id: guest })) return;
   // If the guest has been deleted in the meantime, its volumes are set aside where they are.
   const home = owner === undefined ? undefined : await cluster.node(owner);
-  // Only the record knows that the guest has yet to be started.
+  // The next step closes the record, after which the service would no longer start the guest.
   if (stage === "saved" && willBeStarted(failover)) return;
   const sides = { cluster, config, failed, home };
   if (stage === "saved") return restoreReplication(sides, batch, failover);
-  // This comes first, because it also proves that the pools of a restored guest's disks have been imported.
-  const oldDisks = failover.oldDisks && (await keepOldDisks(config, failed, failover));
+  // `keepOldDisks` comes first, because it also proves that the pools of a restored guest's disks have been imported.
+  let oldDisks: Failover["oldDisks"];
+  if (failover.oldDisks) oldDisks = await keepOldDisks(config, failed, failover);
   const onShortage = (shortage: string) => update({ shortage });
-  if (await driver.saveChanges(sides, failover, { transfers: batch.transfers, onShortage })) return;
+  const hasMore = await driver.saveChanges(sides, failover, { transfers: batch.transfers, onShortage });
+  if (hasMore) return;
   if (home) await keepWayBack(config, failed, home, failover);
   await forgetSavedDisks(cluster, config, guest, failed);
   const savedDisks = await driver.listSaved(home ? [home, failed] : [failed], failover);
@@ -233,14 +238,14 @@ async function closeIfGuestStays(
   if (await cluster.ha.isFencing(fromNode)) return;
   // The list of guests lags up to a second behind HA's own file.
   await clock.sleep(1_500);
-  // The record for a returning router's other instance is opened before the guest leaves that node.
+  // While a router returns to its original node, the record for its copy exists before the guest leaves the copy's node.
   const { members } = await cluster.config();
   const routers = await readRouters(cluster.here);
   if (routers.some((one) => one.guest === guest && one.isReturning && members.has(one.node))) return;
   if ((await readGuestNumbers(cluster.here)).get(guest) !== fromNode) return;
   await returnSnapshots(await cluster.config(), failed, failover);
   if (!failover.oldDisks) {
-    // The guest has continued from its own disks, so what an interrupted save has sent is no state to which --undo may return.
+    // The guest has continued from its own disks. `failedBack` keeps --undo from using what an interrupted save has sent.
     const hasOwnDisks =
       failover.stage !== "saved" && (await driver.listSaved([failed], failover)).length === 0;
     return close(cluster, batch, failover, hasOwnDisks ? { failedBack: true } : undefined);
@@ -251,7 +256,7 @@ async function closeIfGuestStays(
   await close(cluster, batch, failover, { stage: "saved" });
 }
 
-/** Handles the stage "saved". */
+/** Turns the failed node's volumes into replicas, and closes the record, whose stage is "saved". */
 async function restoreReplication(sides: Sides, batch: Batch, failover: Failover): Promise<void> {
   const { cluster, config, failed } = sides;
   // The record that says "saved" has to survive a power failure, because the rollback will.
@@ -261,12 +266,13 @@ async function restoreReplication(sides: Sides, batch: Batch, failover: Failover
       await driver.zfsGuard.keepBases(node, [failover]);
   await driver.turnIntoReplica(sides, failover);
   if (failover.savedDisks.length > 0 && (await isProtected(failed, failover))) {
-    // After a failed rollback, the data that was sent looks new. Saving it in place needs neither a copy nor a rollback.
+    // A rollback has failed, so the data that was sent looks unreplicated again. With `shortage`, the new record saves it
+    // on the failed node, which needs neither a copy nor a rollback.
     const pending = await reconcile(cluster, config, failed, failover.guest, failover.pools, failover);
     const shortage = "the disks there could not be rolled back after an earlier save";
     if (pending?.record) await openRecords(cluster, [{ ...pending.record, shortage }]);
   }
-  // If the volumes have stayed protected, this opens a new record for what has not been saved.
+  // If the volumes have stayed protected, `close` opens a new record for what has not been saved.
   await close(cluster, batch, failover);
 }
 
@@ -281,7 +287,8 @@ async function close(
   const readOthers = async () =>
     (await readFailovers(cluster.here, guest)).filter((one) => nameOf(one) !== nameOf(failover));
   const config = await cluster.config();
-  // An interrupted migration on LVM-thin delays the comparison, and itself waits for this record. Its jobs overwrite no disk.
+  // An interrupted migration on LVM-thin waits for this record, and `reconcile` would wait for that migration. The targets
+  // of thin jobs are therefore not compared then, which is safe because such a job overwrites no disk.
   const isHandedOver = await isBeingHandedOver(cluster.here, guest);
   const resuming = resumableJobs(config, failover, await readOthers())
     .filter(({ kind }) => !(isHandedOver && kind === "thin"))
@@ -311,7 +318,8 @@ async function close(
   if (failover.savedDisks.length === 0 && !failover.oldDisks?.length)
     await deleteSavedConfig(cluster.here, failover);
   if (!config.members.has(failover.fromNode)) await updateRouter(cluster, { guest, node: failover.fromNode });
-  // Two records of a guest that both waited for their batches would each leave the holds and the jobs to the other.
+  // Only the guest's last open record releases the holds on `home`. Any earlier record is therefore closed at once, because
+  // two records in one batch would each see an open record, and neither would release them.
   const closing = isLast ? batch : new Batch(cluster);
   if (changes) closing.update(failover, changes);
   closing.close(failover);
@@ -348,7 +356,7 @@ async function resumeOtherJobs(cluster: Cluster, failovers: readonly Failover[])
   const ready: ReplicationJob[] = [];
   await mapPerNode(await readJobs(), async ({ failover, records, ...job }) => {
     const { id, source = "", target } = job;
-    // The failed node's return is more urgent, but each round makes some progress.
+    // Once the failed node is back, saving its data is more urgent, so this round ends after one job.
     if ((await cluster.isOnline(failover.fromNode)) && ready.length > 0) return;
     if (!(await cluster.isOnline(target))) return;
     const read = async (name: string) => driver.volumesOf(await cluster.node(name), failover);

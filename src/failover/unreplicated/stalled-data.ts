@@ -52,7 +52,7 @@ export async function planDiscard(cluster: Cluster, failover: FailoverRecord, na
         if (!current || !waitsForSpace(current) || waiting.length !== list.length) throw hasMovedOn(failover);
         checkSnapshots(waiting);
         for (const volume of waiting) await volume.discard();
-        // The service would take what ZFS itself writes in a rollback for more changes.
+        // The record skips to "saved", because the service would mistake what ZFS itself writes in a rollback for more changes.
         const savedDisks = await driver.listSaved([home, failed], failover);
         await updateFailovers(cluster.here, [failover], { stage: "saved", savedDisks, obstacle: undefined });
         return savedDisks.length > 0

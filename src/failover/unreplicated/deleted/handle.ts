@@ -61,7 +61,7 @@ export async function handleDeleted(
   pools: readonly string[],
 ): Promise<Outcome> {
   const { latest, former = [] } = (await listCopies(node)).get(guest) ?? {};
-  // The oldest comes first, because its holds have kept the replicas of later guests away.
+  // The oldest former guest comes first, because the holds on its replica have blocked the replication of later guests.
   for (const path of former) {
     const text = await node.text(path);
     if (text === undefined) continue;
@@ -74,7 +74,7 @@ export async function handleDeleted(
   return latest === undefined ? "done" : checkLatest(await cluster.config(), node, guest, latest);
 }
 
-/** After a boot, this service may see the cluster's /etc/pve before the script does. */
+/** After a boot, this service may see a deletion in /etc/pve before protect.sh has made a former file for it. */
 async function checkLatest(
   config: ClusterConfig,
   node: PveNode,
@@ -132,8 +132,10 @@ async function handleFormer(
     // The guest has no replica on this node until its job runs, which may otherwise be a day later.
     const job = isRestored && findJob(await cluster.config(), { guest, target: node.name });
     if (job) await syncSoon(cluster, job);
-  } else if (found.length === 0)
-    return (await addToFailover(cluster, node, former.text, named, records)) ?? "done";
+  } else if (found.length === 0) {
+    const pending = await addToFailover(cluster, node, former.text, named, records);
+    if (pending) return pending;
+  }
   return "done";
 }
 
@@ -265,7 +267,10 @@ async function readLive(
   return { home, volumes: new Map([...all].filter(([name]) => named.includes(name))) };
 }
 
-/** Call this when the guest has no holds left. A failover may have saved the volumes that such a configuration describes. */
+/**
+ * Deletes the guest's earlier configurations, once it has no holds left. If a failover has saved the volumes that an earlier
+ * configuration names, that failover's record gets the configuration first.
+ */
 export async function dropEarlier(
   cluster: Cluster,
   node: PveNode,

@@ -45,5 +45,6 @@ export async function noticeRestore(
     wasRestored(tasks, replicas) || (await driver.hasReplacedDisk(cluster, node, guest, replicas));
   if (!isExplained || (await hasOwnChanges(replicas))) return undefined;
   const reason = "the guest has new disks, and its former replica is being set aside";
-  return (await addFormer(node, guest)) ? { state: "waiting", reason } : undefined;
+  const isAdded = await addFormer(node, guest);
+  return isAdded ? { state: "waiting", reason } : undefined;
 }
