@@ -3,6 +3,8 @@
  *
  * - plan/ selects the guests and their versions, and asks src/placement/ where each can start. from-backup/ restores a
  *   guest that has no replica.
+ * - execute.ts runs the steps of a failover (steps.ts, start.ts), for the command or for the service, whichever has the
+ *   lock (lock.ts). finish.ts is the service's loop, and next-action.ts has its rules.
  * - unreplicated/ saves what the failed node had not replicated when that node returns, and turns its volumes into
  *   replicas. unreplicated/holds.ts follows a hold from the node's boot. unreplicated/deleted/ sets a replica aside
  *   after Proxmox has deleted its guest or restored a backup over it.

@@ -1,4 +1,6 @@
 import { describe, expect, test } from "bun:test";
+import { executeRun } from "../../../src/failover/execute.ts";
+import type { Step } from "../../../src/host/step.ts";
 import { RESTORE_MS } from "../../sim/programs/backups.ts";
 import { isActive } from "../../sim/programs/systemd.ts";
 import { type Simulator, simulate } from "../../sim/simulator.ts";
@@ -124,6 +126,30 @@ describe("the command and the service agree", () => {
       failing(sim, /qm start/);
       expect(await errorOf(sim.run("pve2", failover()))).toMatchObject({ code: "E_GUEST_FAILED" });
       expect(isActive(sim.node("pve3"), "tailmox-protect.service")).toBe(true);
+    }));
+
+  test("that an unexpected error in one restore does not keep the next guest off", () =>
+    simulate({}, async (sim) => {
+      const bug = new TypeError("a bug");
+      const restore = (id: string, work: Step["do"]): Step => ({
+        ...{ name: `restore ${id}`, title: "", usually: "", optional: id },
+        do: work,
+      });
+      const restoring = [restore("100", () => Promise.reject(bug)), restore("101", async () => "running")];
+      const { errors } = await sim.run("pve2", ({ here }, { progress }) =>
+        executeRun(here, { starting: [], restoring, closing: [] }, progress),
+      );
+      expect([errors, sim.output]).toEqual([[bug], ["restore 100: a bug", "restore 101: running"]]);
+    }));
+
+  test("that the owner learns why a restore could not begin", () =>
+    simulate(LAYOUT, async (sim) => {
+      await backedUp(sim);
+      await sim.crash("pve1");
+      await killBefore(sim, /systemd-run.*restore/);
+      failing(sim, /systemd-run.*restore/);
+      await sim.wait(300_000);
+      expect(records(sim)[0]?.notStarted).toContain("it broke");
     }));
 });
 

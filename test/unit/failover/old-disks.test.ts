@@ -1,7 +1,7 @@
 import { describe, expect, test } from "bun:test";
 import type { Cluster } from "../../../src/cluster/cluster.ts";
-import { SERVICE } from "../../../src/failover/service-unit.ts";
 import { formatWholeDisks } from "../../../src/failover/report.ts";
+import { SERVICE } from "../../../src/failover/service-unit.ts";
 import { deleteSavedData, showSavedData } from "../../../src/failover/unreplicated/saved-data.ts";
 import { startService } from "../../../src/host/service.ts";
 import type { Ui } from "../../../src/host/ui.ts";
