@@ -60,7 +60,7 @@ async function runJob(cluster: Cluster, id: string, isRequested: boolean): Promi
     }));
   // The sync stops if its job is deleted, paused or changed, but not if the file of jobs is unreadable for a moment.
   const mustStop = async () => (await find().catch(() => job))?.target !== job.target;
-  let reason = "a task of Proxmox is working on it";
+  let reason = "the guest or its replica changed during the sync";
   const onWait = (why: string) => {
     reason = why;
   };

@@ -2,6 +2,7 @@ import { dirname } from "node:path/posix";
 import { bytesOf } from "../../host/bytes.ts";
 import type { Argv, Host, Reader } from "../../host/host.ts";
 import { transientArgv } from "../../host/transient.ts";
+import { unix } from "../../host/unix-text.ts";
 import { thinFailure } from "../../storage-tools/lvm/programs.ts";
 import { mayFreeze } from "./agent.ts";
 import { volumesOf } from "./config.ts";
@@ -16,9 +17,16 @@ const [FREEZE_S, THAW_S] = [3_600, 180];
 /** A release may begin its last attempt to thaw after a minute of others. */
 const RELEASE_S = THAW_S + 120;
 
+/** Why a guest's snapshots have not been taken. `reason` completes a sentence such as "It waits, because ...". */
+export interface NotTaken {
+  readonly outcome: "busy" | "changed";
+  readonly reason: string;
+}
+
 /**
  * Runs a command that takes snapshots of a guest's `volumes`, while the guest writes nothing. Only after "done" are they from
  * one instant, at which its configuration was `text`. A unit of its own lets the guest continue, whichever process dies.
+ * That unit is also the lock between a sync and a restore point, and its description names the `holder`.
  * A container that is using FUSE is never frozen, so its volumes can be a moment apart. So can a VM's EFI disk and TPM
  * state, which are rarely written, and not in step with any file system.
  */
@@ -27,12 +35,15 @@ export function whileQuiesced(
   guest: GuestSetup & { readonly text: string },
   volumes: readonly string[],
   command: Argv,
-): Promise<"done" | "busy" | "changed"> {
+  holder: string,
+): Promise<"done" | NotTaken> {
   const { tool, id, text } = guest;
+  const unit = `tailmox-snapshot-${id}`;
   const seconds = 10 + 3 * volumes.length;
   const limitS = RELEASE_S + FREEZE_S + seconds + RELEASE_S;
   const argv = transientArgv(["perl", SCRIPT, "run", tool, id], {
-    unit: `tailmox-snapshot-${id}`,
+    unit,
+    description: `tailmox is taking ${holder}`,
     mode: "pipe",
     properties: [
       `ExecStopPost=/usr/bin/perl ${SCRIPT} release ${tool} ${id}`,
@@ -63,11 +74,21 @@ export function whileQuiesced(
   return node.change(change, async (writer) => {
     if ((await writer.text(SCRIPT)) !== QUIESCE) await writer.write(SCRIPT, QUIESCE, 0o600);
     const result = await writer.run(argv, { input, timeoutMs: 1_000 * (limitS + 2 * RELEASE_S) });
-    if (/\.service (?:was )?already/.test(result.stderr)) return "busy";
-    const outcome = OUTCOMES.find((one) => result.stdout.endsWith(`\n${one}\n`));
+    if (/\.service (?:was )?already/.test(result.stderr))
+      return { outcome: "busy", reason: await readHolder(node, unit) };
+    const outcome = OUTCOMES.get(/\n(\w+)\n$/.exec(result.stdout)?.[1] ?? "");
     if (result.exitCode === 0 && outcome) return outcome;
     throw thinFailure(node.name, `taking snapshots of guest ${id}`, result);
   });
+}
+
+/** The unit may have ended by now, in which case systemd gives its name as the description. */
+async function readHolder(node: Reader, unit: string): Promise<string> {
+  const { stdout } = await node.run(["systemctl", "show", unit, "--property=Description"], {
+    timeoutMs: 10_000,
+  });
+  const description = unix(/^Description=(tailmox [ -~]+)$/m).exec(stdout)?.[1];
+  return description ?? "tailmox is taking a restore point or the snapshots for another sync";
 }
 
 /** Whether an earlier call may have left the guest frozen or paused. The next one then lets it continue. */
@@ -76,4 +97,9 @@ export async function mayBeLeftStill(node: Reader, guest: string): Promise<boole
   return ["frozen", "paused", "unthawed"].some((marker) => names.includes(`quiesce-${guest}.${marker}`));
 }
 
-const OUTCOMES = ["done", "busy", "changed"] as const;
+/** The meaning of the script's last line. */
+const OUTCOMES = new Map<string, "done" | NotTaken>([
+  ["done", "done"],
+  ["busy", { outcome: "busy", reason: "a task of Proxmox has locked its configuration" }],
+  ["changed", { outcome: "changed", reason: "its configuration or its state changed during the snapshots" }],
+]);

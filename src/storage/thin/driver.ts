@@ -80,7 +80,7 @@ export const thinDriver: Driver = {
   },
   async takePoint(cluster, guest, volumes, point) {
     const version = await takeVersion(cluster, guest, volumes, { point });
-    return typeof version === "string" ? version : "taken";
+    return "reason" in version ? version.outcome : "taken";
   },
   // The other disks go too, because they would no longer be listed.
   async deleteSnapshot(cluster, { id, home }, { guid }) {

@@ -169,16 +169,17 @@ async function beginSeed(
   names: readonly string[],
 ): Promise<void> {
   const id = { guest: guest.id, target: target.node.name };
-  const busy = new UserError("E_COPY_GUEST", `${guest.title} cannot be seeded now`, {
-    likely: "it is locked, or a sync or a task of Proxmox is working on it",
-    fix: "wait for that to end, then run the same command again",
-  });
-  if (!(await pause(cluster, job))) throw busy;
+  const busy = (likely: string) =>
+    new UserError("E_COPY_GUEST", `${guest.title} cannot be seeded now`, {
+      likely,
+      fix: "wait for that to end, then run the same command again",
+    });
+  if (!(await pause(cluster, job))) throw busy("a sync or a migration of it is running");
   const pair = await readPlacedPair(cluster, id);
   const irreplaceable = await findIrreplaceable(pair);
   if (irreplaceable) await saveReplica(pair, irreplaceable);
-  if (typeof (findUnsent(pair.source, pair.target, names) ?? (await takeFor(pair, job?.id))) === "string")
-    throw busy;
+  const version = findUnsent(pair.source, pair.target, names) ?? (await takeFor(pair, job?.id));
+  if ("reason" in version) throw busy(version.reason);
 }
 
 /** The disks that the target has from an earlier sync follow over the network. */

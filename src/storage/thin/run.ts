@@ -118,7 +118,7 @@ async function syncPass(cluster: Cluster, job: Job, given: SyncOptions): Promise
     await assertCountLeft(node, store, volumes, given.purpose === "command" ? "command" : "sync");
   if (!unchanged && !given.purpose) await assertWorthTrying(pair, volumes, job.id);
   const version = begun ?? unchanged ?? (await takeFor(pair, job.id));
-  if (typeof version === "string") return wait("Proxmox is changing the guest");
+  if ("reason" in version) return wait(version.reason);
   if (!unchanged) {
     const mayBegin = given.mayBegin ? await given.mayBegin(version) : true;
     if (!mayBegin) return "stopped";
@@ -262,6 +262,6 @@ export async function takeFor(pair: Pair, job: string | undefined): ReturnType<t
     known: target.versions,
     job,
   });
-  if (typeof version !== "string") await dropUnsent(pair);
+  if (!("reason" in version)) await dropUnsent(pair);
   return version;
 }

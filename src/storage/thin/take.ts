@@ -10,7 +10,7 @@ import { routinely } from "../../host/unattended.ts";
 import { volumesOf } from "../../pve/guests/config.ts";
 import { withSettings } from "../../pve/guests/edit-config.ts";
 import type { GuestSetup } from "../../pve/guests/guest.ts";
-import { whileQuiesced } from "../../pve/guests/quiesce.ts";
+import { type NotTaken, whileQuiesced } from "../../pve/guests/quiesce.ts";
 import { datasetIn } from "../../pve/guests/storage.ts";
 import { isUnderWay, REPLACING, readListedTasks } from "../../pve/guests/task-lists.ts";
 import type { PveNode } from "../../pve/nodes.ts";
@@ -50,10 +50,11 @@ export function takeVersion(
   guest: GuestWithText,
   volumes: readonly string[],
   purpose: Purpose,
-): Promise<StoredVersion | "busy" | "changed"> {
+): Promise<StoredVersion | NotTaken> {
   return routinely(`a version of guest ${guest.id} counts only once it is complete`, async () => {
     const home = await cluster.node(guest.home);
-    if (await whyBusy(home, guest)) return "busy";
+    const reason = await whyBusy(home, guest);
+    if (reason) return { outcome: "busy", reason };
     const store = await readStore(home, guest.id);
     const target = "target" in purpose ? purpose.target.name : undefined;
     // Only the unfinished versions with this purpose are leftovers. Another process may be taking a restore point, or a
@@ -69,7 +70,8 @@ export function takeVersion(
     const name =
       "point" in purpose ? purpose.point : `sync-${Math.floor(label.timeMs / 1000)}-${label.id.slice(0, 8)}`;
     const earlier = versionsIn(store.lvs, guest.id).find((one) => one.name === name);
-    if (earlier) return earlier.history === label.history ? earlier : "busy";
+    if (earlier?.history === label.history) return earlier;
+    if (earlier) return { outcome: "busy", reason: `the name ${name} is taken` };
     const { storages } = await cluster.config();
     const snapshots = volumes.map((volume, index) => {
       const origin = store.volumes.get(volume);
@@ -89,8 +91,9 @@ export function takeVersion(
     });
     const find = async (among: typeof versionsIn) =>
       among((await readStore(home, guest.id)).lvs, guest.id).filter(({ id }) => id === label.id);
+    const holder = target ? `the snapshots for a sync to ${target}` : `the restore point ${name}`;
     try {
-      const outcome = await whileQuiesced(home, guest, volumes, snapshotCommand(snapshots));
+      const outcome = await whileQuiesced(home, guest, volumes, snapshotCommand(snapshots), holder);
       if (outcome !== "done") {
         await deleteVersion(home, ...(await find(unfinishedIn)));
         return outcome;
@@ -105,7 +108,8 @@ export function takeVersion(
         .catch(() => undefined);
       throw error;
     }
-    return (await find(versionsIn))[0] ?? "changed";
+    const [version] = await find(versionsIn);
+    return version ?? { outcome: "changed", reason: "its new snapshots were deleted at once" };
   });
 }
 

@@ -6,6 +6,7 @@ import { syncOnce } from "../../../../src/storage/thin/run.ts";
 import { failEachCommand } from "../../../sim/fail-each.ts";
 import { addBackupStorage, backUp } from "../../../sim/programs/backups.ts";
 import { beginBackupJob } from "../../../sim/programs/guest-tasks.ts";
+import { slowFreezes } from "../../../sim/programs/quiesce.ts";
 import { slowLinks } from "../../../sim/programs/zfs-streams.ts";
 import { killAtEachChange, type Simulator, simulate } from "../../../sim/simulator.ts";
 import { createLv, fillThinPool, lvOn, removeLv, renameLv } from "../../../sim/thin-pools.ts";
@@ -209,6 +210,20 @@ it("a sync gives way to a backup, even to one that begins at the last moment", a
   before(sim, /quiesce\.pl run/, () => beginBackupJob(sim.node("pve1"), "100"));
   expect([await sim.run("pve1", sync()), await sim.run("pve1", sync())]).toEqual(["busy", "busy"]);
   expectCurrent(sim);
+});
+
+it("a sync that has to wait for a restore point names that point", async (sim) => {
+  await add(sim);
+  sim.write("100");
+  const reasons: string[] = [];
+  const onWait = (reason: string) => void reasons.push(reason);
+  const id = { guest: "100", target: "pve2" };
+  slowFreezes.add(sim);
+  const point = takePoint(sim, "0100");
+  await sim.wait(5_000);
+  expect(await sim.run("pve1", (cluster) => syncOnce(cluster, id, { onWait }))).toBe("busy");
+  expect(reasons).toEqual(["tailmox is taking the restore point auto-20260105-0100"]);
+  expect(await point).toMatchObject({ kind: "point" });
 });
 
 it("a transfer ends once the target regards another node as the owner", async (sim) => {

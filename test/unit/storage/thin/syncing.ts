@@ -71,7 +71,9 @@ export const pointsOn = (sim: Simulator, node: string) =>
 export function takePoint(sim: Simulator, time: string) {
   return sim.run("pve1", async (cluster) => {
     const { guest } = await readPair(cluster, { guest: "100", target: "pve1" });
-    return takeVersion(cluster, guest, replicatedVolumes(guest), { point: `auto-20260105-${time}` });
+    const point = `auto-20260105-${time}`;
+    const version = await takeVersion(cluster, guest, replicatedVolumes(guest), { point });
+    return "reason" in version ? version.outcome : version;
   });
 }
 
