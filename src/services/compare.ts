@@ -10,6 +10,7 @@ import { replaceState } from "../state/records/access.ts";
 import { FAILOVERS_FILE } from "../state/records/failover-format.ts";
 import { type HeldGuest, HOLDS_STATE } from "../state/records/holds.ts";
 import { PUT_BACK_FILE } from "../state/records/put-back.ts";
+import { ROUTERS_STATE } from "../state/records/routers.ts";
 
 /** Returns when no hold is left. It may be killed at any moment. */
 export async function compareHolds(cluster: Cluster): Promise<void> {
@@ -39,7 +40,7 @@ const LONGEST_PAUSE_MS = 60_000;
 
 /** Waits until something happens that a hold may be waiting for. The version is empty while /etc/pve hangs. */
 function untilChanged(here: Host, version: string | undefined, ms: number): Promise<string> {
-  const paths = ["/etc/pve/.members", "/etc/pve/.vmlist", FAILOVERS_FILE, PUT_BACK_FILE];
+  const paths = ["/etc/pve/.members", "/etc/pve/.vmlist", FAILOVERS_FILE, PUT_BACK_FILE, ROUTERS_STATE.path];
   return here.watch({ paths, version, ms, everyMs: 1_200 }).catch(() => "");
 }
 

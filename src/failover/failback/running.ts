@@ -6,9 +6,11 @@
 import type { Cluster } from "../../cluster/cluster.ts";
 import { findNodeOrSite } from "../../cluster/sites/arguments.ts";
 import { UserError } from "../../errors.ts";
+import { startComparison } from "../../holds/install.ts";
 import { assertUnmasked } from "../../host/mask.ts";
-import { commandFailed, runOrThrow, waitFor } from "../../host/run.ts";
+import { waitFor } from "../../host/run.ts";
 import type { Step } from "../../host/step.ts";
+import { isActive } from "../../host/unit.ts";
 import { hasVolume } from "../../migrate/failback.ts";
 import { holdServicePart } from "../../parts/holds.ts";
 import { partSteps } from "../../parts/steps.ts";
@@ -130,12 +132,13 @@ function returnStep(cluster: Cluster, guest: GuestSetup, node: PveNode, router: 
     usually: "usually 20 s",
     async do(here) {
       await putRouter(cluster, { ...router, isReturning: true });
-      await node.change({ what: `restart ${COMPARE_UNIT}`, undo: "nothing" }, (writer) =>
-        runOrThrow(writer, ["systemctl", "restart", COMPARE_UNIT], commandFailed(node)),
-      );
-      const hasEnded = async () => !(await readRouters(here)).some((one) => isSameRouter(one, router));
-      if ((await waitFor(300_000, 1_000, hasEnded)) && (await readOwner(here, guest.id)) === node.name)
-        return `running on ${node.name}`;
+      const hasEnded = await waitFor(300_000, 1_000, async () => {
+        if (!(await readRouters(here)).some((one) => isSameRouter(one, router))) return true;
+        // A running service watches the record, but it may have been about to end when that was written.
+        if (!(await isActive(node, COMPARE_UNIT))) await startComparison(node);
+        return false;
+      });
+      if (hasEnded && (await readOwner(here, guest.id)) === node.name) return `running on ${node.name}`;
       throw notReturned(guest, node, `${COMPARE_UNIT} has not finished, or the guest has stopped there`);
     },
   };

@@ -229,7 +229,9 @@ it("a router that was moved by hand is spared, and fails back unless a disk is m
   sim.node("pve2").write(AWAY, `${config}scsi1: local-zfs:vm-100-disk-1\n`);
   expect((await sim.run("pve2", FAIL_BACK)).left).toMatchObject([{ fix: expect.stringContaining("scsi1") }]);
   sim.node("pve2").write(AWAY, config);
+  sim.log.length = 0;
   await sim.run("pve2", FAIL_BACK);
+  expect(sim.logged(/systemctl restart tailmox-compare/)).toEqual([]);
   await sim.wait(30_000);
   await expectReturned(sim, config, writes);
 });
