@@ -16,7 +16,7 @@ import { THIN_JOBS_FILE } from "../files/job-files.ts";
 import { parseSections, putSections, type Section, setting } from "../files/section-file.ts";
 import { editPveFile } from "../files/write.ts";
 import type { GuestSetup } from "../guests/guest.ts";
-import { marksOf } from "../guests/identity.ts";
+import { haveSameMarks, marksOf } from "../guests/identity.ts";
 import { type ListedTask, REPLACING, readListedTasks } from "../guests/task-lists.ts";
 import { guestOfJob, parseJob, type ReplicationJob } from "./jobs.ts";
 import { readThinStates, updateThinState } from "./thin-state.ts";
@@ -59,10 +59,12 @@ export function lastDeletion(node: Reader, tasks: readonly ListedTask[]): string
   return `${node.name}:${last?.start ?? "none"}`;
 }
 
-export function marksOfJob(job: Section): string[][] | undefined {
-  return setting(job, "marks")
+/** Whether the job names a guest that looks different. That is an earlier one with this VMID, or this one before a change. */
+export function hasOtherMarks(job: Section, guest: GuestSetup): boolean {
+  const named = setting(job, "marks")
     ?.split(";")
     .map((marks, index) => (marks === "" && index < 2 ? [] : marks.split(",")));
+  return named !== undefined && !haveSameMarks(named, marksOf(guest));
 }
 
 export function syncUnit(guest: string): string {

@@ -21,7 +21,8 @@ import { type GuestSetup, readConfigFiles, setupOf } from "../../pve/guests/gues
 import { isAvailableOn } from "../../pve/guests/storage.ts";
 import { HA_RESOURCES, requestedState } from "../../pve/ha/resources.ts";
 import type { ClusterConfig, PveNode } from "../../pve/nodes.ts";
-import { jobsOf, type ReplicationJob } from "../../pve/replication/jobs.ts";
+import { guestOfJob, jobsOf, type ReplicationJob } from "../../pve/replication/jobs.ts";
+import { hasOtherMarks } from "../../pve/replication/thin-jobs.ts";
 import { planReplica, stepOf } from "../../replica-plan/plan.ts";
 import type { ReplicaPlan } from "../../replica-plan/types.ts";
 import { readAdjustments } from "../../state/records/adjustments.ts";
@@ -90,20 +91,27 @@ export async function surveyNode(view: ClusterView, source: PveNode, home: strin
     (stalled && `the initial sync of guest ${stalled.guest} has stalled`);
   const seen = { members: [...config.members.keys()], settings, failedOver, queue };
   const jobs = Map.groupBy(jobsOf(config), ({ guest }) => guest);
+  const sections = Map.groupBy(config.jobs, ({ id }) => guestOfJob(id));
   // A guest may have arrived or left since the list of guests was read.
   const guests = files
     .filter(({ id, text }) => text !== "" && config.homes.get(id) === home)
     .map(async ({ id, tool, text }): Promise<Surveyed> => {
       const guest = setupOf({ id, tool, home, ha: requestedState(resources, id) }, text, config.storages);
       const own = jobs.get(id) ?? [];
-      const plans = plansOf(config, guest, own, queue);
-      const record = withLeftOut(observeJobs(records.get(id), guest, own, seen), plans);
+      // On LVM-thin, the job of a deleted guest stays until the service notices. If it were recorded for the next guest
+      // with this VMID, its end would count as the owner's decision, and that guest would never get a replica.
+      const isInDoubt = (sections.get(id) ?? []).some((job) => hasOtherMarks(job, guest));
+      const plans = isInDoubt ? [] : plansOf(config, guest, own, queue);
+      const record = isInDoubt
+        ? recordOf(records.get(id), guest)
+        : withLeftOut(observeJobs(records.get(id), guest, own, seen), plans);
       const isRestored = restores?.restores.some(
         (one) => one.vmid === id || (one.guest === id && !one.isTest),
       );
       const unfit = isRestored
         ? "it is being restored"
         : (whyUnfit(view, guest, text) ??
+          (isInDoubt ? "its job may be that of an earlier guest with this VMID" : undefined) ??
           (awaitsItsStorages(config, adjustments, guest) ? RESTORED : undefined));
       const isQueued = queue.some((sync) => sync.guest === id && !sync.cancelled);
       const kinds = activitiesOf(facts, guest).map(({ kind }) => kind);

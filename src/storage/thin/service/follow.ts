@@ -5,14 +5,13 @@ import type { Host } from "../../../host/host.ts";
 import { because } from "../../../host/unattended.ts";
 import { type Section, setting } from "../../../pve/files/section-file.ts";
 import { findSetup } from "../../../pve/guests/guest.ts";
-import { haveSameMarks, marksOf } from "../../../pve/guests/identity.ts";
 import { volumeName } from "../../../pve/guests/storage.ts";
 import { thinPoolIn } from "../../../pve/guests/storage-on-node.ts";
 import { isUnderWay, REPLACING, readListedTasks } from "../../../pve/guests/task-lists.ts";
 import type { ClusterConfig } from "../../../pve/nodes.ts";
 import { guestOfJob, jobsOf, parseJob, type ReplicaId } from "../../../pve/replication/jobs.ts";
 import { editJobs } from "../../../pve/replication/replication.ts";
-import { formatMarks, lastDeletion, marksOfJob, stopRun } from "../../../pve/replication/thin-jobs.ts";
+import { formatMarks, hasOtherMarks, lastDeletion, stopRun } from "../../../pve/replication/thin-jobs.ts";
 import { updateThinState } from "../../../pve/replication/thin-state.ts";
 import { parseQueue, QUEUE_FILE } from "../../../state/records/initial-syncs.ts";
 import { findLv, type Lv, listThin } from "../../../storage-tools/lvm/list.ts";
@@ -47,7 +46,7 @@ export async function fateOf(config: ClusterConfig, job: Section, isThorough: bo
   if (looksSame) return { kind: "unchanged" };
   if (guest.settings.size === 0 || guest.settings.get("lock") === "create") return { kind: "unsettled" };
   // A failover may take away the card by which a container is recognised.
-  const isOther = !haveSameMarks(marksOfJob(job) ?? marksOf(guest), marksOf(guest));
+  const isOther = hasOtherMarks(job, guest);
   if (source !== here.name && isOther && !(await hasPromotedDisk(here, id))) return { kind: "gone" };
   const { target } = parseJob(job, here.name);
   return { kind: "changed", settings: { source: here.name, target, marks: formatMarks(guest), deletion } };

@@ -6,10 +6,11 @@ import { acceptDefaults, alarmsOn } from "../../../everyday/simulated.ts";
 import { meters } from "../../../sim/meter.ts";
 import { authorize } from "../../../sim/programs/join.ts";
 import { type Simulator, simulate } from "../../../sim/simulator.ts";
+import { failing } from "../../failover/on-simulator.ts";
 import { prepareHosts, runUp, skipForecast } from "../../membership/up/simulated.ts";
 import { jobsIn, ours, PAIR } from "../../storage/thin/service/simulated.ts";
 import { replicate } from "../simulated.ts";
-import { auto, CONSENT, set, settle, TWO_SITES, withAuto } from "./simulated.ts";
+import { auto, CONSENT, set, settle, shell, TWO_SITES, tick, withAuto } from "./simulated.ts";
 
 const optIn = (sim: Simulator) =>
   sim.run("pve1", (cluster, ui) =>
@@ -78,6 +79,22 @@ test("a job that has ended with its node frees its snapshot, and returns on the 
     expect(await sim.run("pve1", ({ replication }) => replication.jobs())).toMatchObject([
       { kind: "thin", target: "pve4", schedule: "2:30", limitMbit: 4, isEnabled: true },
     ]);
+  }));
+
+test("a new guest does not inherit the job of a deleted one, although the timer sees it before the service does", () =>
+  simulate(PAIR, async (sim) => {
+    await sim.addGuest("100", { running: false });
+    await sim.run("pve1", auto());
+    await settle(sim);
+    const repair = failing(sim, /^pve1: systemctl stop tailmox-sync-100/);
+    await shell(sim, "pve1", "qm destroy 100");
+    await shell(sim, "pve1", "qm create 100 --name other --scsi0 local-lvm:1");
+    expect([await tick(sim), await jobsIn(sim)]).toEqual([[], ["100-thin0 pve1 pve2"]]);
+    repair();
+    await sim.wait(120_000);
+    expect(await jobsIn(sim)).toEqual([]);
+    expect(await settle(sim)).toEqual([]);
+    expect(await jobsIn(sim)).toEqual(["100-thin0 pve1 pve2"]);
   }));
 
 test("--auto needs no ZFS module", () =>
