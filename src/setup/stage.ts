@@ -13,6 +13,7 @@ import { failsOverUnasked } from "../placement/selection.ts";
 import type { GuestSetup } from "../pve/guests/guest.ts";
 import { isRecentBackup } from "../replica-plan/backup-age.ts";
 import { type GuestRow, listWithSites } from "../replication/index.ts";
+import { awaitedSyncs } from "../state/records/initial-syncs.ts";
 import { readSettings, type Settings } from "../state/settings/settings.ts";
 import type { ControlPlane } from "../tailnet/api/server.ts";
 import type { Features } from "../tailnet/policy/needs.ts";
@@ -124,6 +125,8 @@ export interface Facts {
 }
 
 export interface Protected extends GuestRow {
+  /** Only the initial syncs that are going to give it a replica. */
+  readonly firstCopies: GuestRow["firstCopies"];
   readonly protection: NonNullable<GuestRow["protection"]>;
   readonly setup: GuestSetup;
   /** Whether recent data of it outlasts the loss of its whole site, or of its node if there is only one site. */
@@ -164,6 +167,7 @@ async function readGuests(cluster: Cluster, { votes }: Sites): Promise<Protected
       backup !== null && !isRecentBackup({ volid: backup, timeMs: 1000 * (time ?? 0) }, copy, clock.now());
     return {
       ...row,
+      firstCopies: awaitedSyncs(row.firstCopies, row.guest),
       protection,
       setup,
       hasDataElsewhere: source !== "none" && !isOld,

@@ -172,5 +172,10 @@ export async function isSending(home: Reader, id: string): Promise<boolean> {
 
 /** The sync that is going to give the guest a replica. It has stalled if it has a `fix`. */
 export function awaitedSync(syncs: readonly SyncProgress[], id: string): SyncProgress | undefined {
-  return syncs.find(({ guest, isCancelled }) => guest === id && !isCancelled);
+  return awaitedSyncs(syncs, id)[0];
+}
+
+/** A cancelled sync stays in the queue until it has cleaned up, but brings no replica. */
+export function awaitedSyncs(syncs: readonly SyncProgress[], id: string): SyncProgress[] {
+  return syncs.filter(({ guest, isCancelled }) => guest === id && !isCancelled);
 }

@@ -1,8 +1,10 @@
 import { afterAll, beforeEach, expect, spyOn, test } from "bun:test";
 import * as testFailover from "../../../src/failover/test-failover/test-failover.ts";
 import { asSetup } from "../../../src/host/advised.ts";
+import { stopService } from "../../../src/host/service.ts";
 import * as notify from "../../../src/monitor/notify.ts";
 import { noSuchNode } from "../../../src/pve/nodes.ts";
+import { readQueue, SERVICE, writeQueue } from "../../../src/replication/queue.ts";
 import { STAGES } from "../../../src/setup/setup.ts";
 import { SETTINGS_STATE } from "../../../src/state/records/settings.ts";
 import {
@@ -274,6 +276,24 @@ test("the test failover waits for a short initial sync, but not for one that sen
     });
   }
 });
+
+test("a cancelled initial sync does not count as a replica that is on its way", () =>
+  simulate(PAIR, async (sim) => {
+    await sim.addGuest("100");
+    await sim.run("pve1", ({ here }) => writeSettings(here, [[REPLICATE_WINDOW, "01:00-02:00"]]));
+    await runSetup(sim, { skip: only("replication") });
+    const inspect = async () =>
+      (await sim.run("pve1", setupWork(sim, { dryRun: true }))).find(({ id }) => id === "replication");
+    expect(await inspect()).toMatchObject({ state: "waiting", endsByItself: true });
+    await sim.run("pve1", async ({ here }) => {
+      await stopService(here, SERVICE);
+      const queue = (await readQueue(here)).map((sync) => ({ ...sync, cancelled: "it has been removed" }));
+      await writeQueue(here, queue);
+    });
+    expect((await inspect())?.detail).toBe(
+      "automatic; 0 of 1 guest replicated; for guest 100, see tailmox replicate",
+    );
+  }));
 
 test("the QDevice is added from its SSH destination, and an odd number of nodes needs none", async () => {
   await simulate({ ...PAIR, standalone: 1 }, async (sim) => {
