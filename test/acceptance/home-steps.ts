@@ -198,7 +198,8 @@ export async function returnElsewhere(hosts: DefaultHosts): Promise<void> {
   expect(await sync(hosts, [FILES])).toContain("another location");
   expect(await volumes()).toBe(before);
   await sh(hosts, "first", RUN_TIMER);
-  await until(lab, "hooks", "grep -q 'another location' /root/told");
+  // The monitor takes some minutes to read the finding, which must then last for two more.
+  await lab.sh("hooks", "until grep -q 'another location' /root/told; do sleep 2; done", 600_000);
 
   await show(hosts, "first", "tailmox back pve2 --yes");
   await sync(hosts, [FILES]);
