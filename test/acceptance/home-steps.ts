@@ -268,16 +268,14 @@ export async function migrate(hosts: DefaultHosts): Promise<void> {
 
 /** Follows docs/guide/uninstall.md, beginning on this host. */
 export async function leave(hosts: DefaultHosts, earlier: HostName): Promise<void> {
-  const refusal = await show(hosts, earlier, "! tailmox leave --yes");
-  const deletions = refusal.match(/tailmox .* --delete.*/g) ?? [];
-  expect(deletions).not.toBeEmpty();
-  for (const command of deletions) await show(hosts, earlier, `${command} --yes`);
   const running = () =>
     Promise.all(HOSTS.map((host) => sh(hosts, host, "pgrep -f '^/usr/bin/(kvm|lxc-start)'")));
   const before = await running();
 
-  for (const host of [earlier, otherThan(earlier)])
-    await show(hosts, host, "tailmox leave --yes; tailmox undo --yes; apt-get purge --yes --quiet tailmox");
+  for (const host of [earlier, otherThan(earlier)]) {
+    await leaveAsAdvised(hosts, host);
+    await show(hosts, host, "tailmox undo --yes; apt-get purge --yes --quiet tailmox");
+  }
 
   expect(await running()).toEqual(before);
   for (const host of HOSTS) {
@@ -292,4 +290,24 @@ export async function leave(hosts: DefaultHosts, earlier: HostName): Promise<voi
   await expectData(hosts, "first", "last", [WEB, MEDIA]);
   await expectData(hosts, "second", "last", [FILES]);
   await expectData(hosts, "second", "music", [MUSIC], 100);
+}
+
+/** `leave` refuses while there is saved data, and while an offsite guest would lose its network. */
+async function leaveAsAdvised(hosts: DefaultHosts, host: HostName): Promise<void> {
+  for (let refusals = 0; refusals < 4; refusals++) {
+    const hasLeft = await runOrFollowAdvice(hosts, host, "tailmox leave");
+    if (hasLeft) return;
+  }
+  throw new Error("leave still refuses after its advice was followed");
+}
+
+/** Returns false if the command was refused. A deletion that would take the owner's snapshot has advice of its own. */
+async function runOrFollowAdvice(hosts: DefaultHosts, host: HostName, command: string): Promise<boolean> {
+  const said = await show(hosts, host, `${command} --yes || echo refused`);
+  if (!said.endsWith("refused\n")) return true;
+  const advice = said.match(/tailmox (?:.* --delete.*|network set \d+ --home)/g) ?? [];
+  expect(advice).not.toBeEmpty();
+  expect(advice).not.toContain(command);
+  for (const next of advice) await runOrFollowAdvice(hosts, host, next);
+  return false;
 }
