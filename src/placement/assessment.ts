@@ -69,8 +69,7 @@ export interface Adjustment {
    * - "state": the memory of a hibernated VM is discarded. It must never be restored, because the disks have changed.
    */
   readonly kind: "data" | "script" | "device" | "cd" | "network" | "hardware" | "state";
-  /** It follows "starts on pve2", such as "without usb0" or "with net0 on vmbr1". */
-  readonly summary: string;
+  readonly summary: Summary;
   /** Such as "usb0 is a device of pve1". */
   readonly why: string;
   /** What makes the adjustment unnecessary, while the guest's own node is up. */
@@ -78,6 +77,11 @@ export interface Adjustment {
   /** The data or the scripts that it leaves out. */
   readonly items?: readonly LeftOutItem[];
 }
+
+/** What the guest starts without, such as "usb0", or with, such as "net0 on vmbr1". */
+export type Summary =
+  | { readonly with: string; readonly without?: never }
+  | { readonly without: string; readonly with?: never };
 
 export interface LeftOutItem {
   /** Its volume, path or mapping, by which the owner's choice is recorded. */
@@ -183,11 +187,10 @@ export function verdictOf({ source, obstacles, adjustments, unknowns }: Assessme
 export function formatAdjustments(adjustments: readonly Adjustment[]): string {
   // "Without the CD in ide2 and usb0" would seem to name two drives.
   const ordered = adjustments.toSorted((a, b) => Number(a.kind === "cd") - Number(b.kind === "cd"));
-  const summaries = [...new Set(ordered.map(({ summary }) => summary))];
-  return ["without ", "with "]
-    .flatMap((prefix) => {
-      const parts = summaries.filter((one) => one.startsWith(prefix)).map((one) => one.slice(prefix.length));
-      return parts.length > 0 ? prefix + listed(parts) : [];
+  return (["without", "with"] as const)
+    .flatMap((word) => {
+      const parts = [...new Set(ordered.flatMap(({ summary }) => summary[word] ?? []))];
+      return parts.length > 0 ? `${word} ${listed(parts)}` : [];
     })
     .join(", ");
 }

@@ -32,12 +32,12 @@ export function withItems(facts: Facts, guest: GuestSetup, adjustment: Adjustmen
   if (taken.length === 0) return { ...adjustment, kind: "device" };
   // The next sync brings such a disk, so there is nothing to choose.
   const items = taken.map((one) => ({ ...itemOf(facts, guest, one), ...(code === "not-synced" && AWAITED) }));
-  const isNamedByKey = kind !== "script" && summary === `without ${key}` && items[0]?.name !== key;
+  const isNamedByKey = kind !== "script" && summary.without === key && items[0]?.name !== key;
   return {
     ...adjustment,
     kind: kind === "script" ? kind : "data",
     items,
-    summary: isNamedByKey ? `without ${listed(items.map(formatItem))}` : summary,
+    summary: isNamedByKey ? { without: listed(items.map(formatItem)) } : summary,
   };
 }
 

@@ -5,7 +5,7 @@ import { reachOf } from "../cluster/guests/reach.ts";
 import { isSameSite } from "../cluster/sites/sites.ts";
 import { type Backing, backingOf, isAtSiteOf, type Machine } from "../cluster/storages/locate.ts";
 import { keyIs } from "../pve/traits/config-keys.ts";
-import { type Assessment, type AssessOptions, isRisky } from "./assessment.ts";
+import { type Assessment, type AssessOptions, formatAdjustments, isRisky } from "./assessment.ts";
 
 export type Outage = Pick<AssessOptions, "lost" | "lostSite" | "guests" | "restarted">;
 
@@ -75,7 +75,7 @@ function fateOfGuest(
   // A server's own backup is older than what it stores, and often leaves that data out.
   if (!start || start.source.kind === "backup") return { kind: "lost", why: served };
   const missing = start.adjustments.find((one) => isRisky(one) || keyIs(one.key, "passthrough"));
-  if (missing) return { kind: "lost", why: `${served}, which starts ${missing.summary}` };
+  if (missing) return { kind: "lost", why: `${served}, which starts ${formatAdjustments([missing])}` };
   const isReached = isReachedByNodes(cluster, node, start, isOnTailnet === true);
   if (isReached === false)
     return {

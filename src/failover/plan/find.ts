@@ -307,7 +307,9 @@ export function formatCandidates({
       ({ guest, node: target, copiedMs: ms, restore, point, adjustments, cards, remarks, unknowns }) => [
         `${guest.title}: starts on ${target} ${restore ? formatBackup(restore) : point ? `from ${describePoint(point)}` : from(ms)}` +
           (adjustments.length > 0 ? `, ${formatAdjustments(adjustments)}` : ""),
-        ...warn(guest, [...new Set(adjustments.map(({ summary, why }) => `${summary}, because ${why}`))]),
+        ...warn(guest, [
+          ...new Set(adjustments.map((one) => `${formatAdjustments([one])}, because ${one.why}`)),
+        ]),
         ...formatCards(guest.title, target, cards),
         ...warn(guest, [...remarks, ...unknowns]),
       ],

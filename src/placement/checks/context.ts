@@ -6,7 +6,7 @@ import type { GuestSetup } from "../../pve/guests/guest.ts";
 import { planReplica } from "../../replica-plan/plan.ts";
 import type { ReplicaPlan } from "../../replica-plan/types.ts";
 import { roomOf } from "../../storage/probed-space.ts";
-import type { Adjustment, AssessOptions, Obstacle, VolumeCode } from "../assessment.ts";
+import type { Adjustment, AssessOptions, Obstacle, Summary, VolumeCode } from "../assessment.ts";
 import type { Hardware, NodeFacts } from "../node-facts.ts";
 
 /** Checks one setting of a guest against a node, and reports to the context. */
@@ -94,11 +94,11 @@ export class Context {
 
   /** The guest starts only without this setting. */
   omit(kind: Adjustment["kind"], key: string, why: string, fix: string, code?: VolumeCode): void {
-    this.adjust({ code, kind, key, value: undefined, summary: `without ${key}`, why, fix });
+    this.adjust({ code, kind, key, value: undefined, summary: { without: key }, why, fix });
   }
 
   /** The guest starts only with other virtual hardware, which the user has to ask for. */
-  changeHardware(obstacle: Obstacle, summary: string, changes: Record<string, string | undefined>): void {
+  changeHardware(obstacle: Obstacle, summary: Summary, changes: Record<string, string | undefined>): void {
     const { why, fix } = obstacle;
     if (this.isPlanned) this.block({ key: obstacle.key, why, fix });
     else if (!this.options.changeHardware) this.block({ override: "changeHardware", ...obstacle });
@@ -111,6 +111,6 @@ export class Context {
   /** The same for a setting that can only be deleted. `remedy` is what could be done on the node instead. */
   omitHardware(key: string, why: string, remedy?: string): void {
     const fix = `${remedy ? `${remedy}, or ` : ""}${this.set("--delete", key)}`;
-    this.changeHardware({ key, why, fix }, `without ${key}`, { [key]: undefined });
+    this.changeHardware({ key, why, fix }, { without: key }, { [key]: undefined });
   }
 }

@@ -76,9 +76,13 @@ export const checkCpuModel: Check = (context, key, value) => {
     hardware.flags.has(flag) && context.options.home?.hardware?.flags.has(flag) !== false;
   const best = [...LEVELS].find(([, flags]) => listed(flags).every(isOnBoth))?.[0] ?? "kvm64";
   const refuse = (why: string, cpuType = best) =>
-    context.changeHardware({ key, why, fix: context.set("--cpu", cpuType) }, `with CPU type ${cpuType}`, {
-      cpu: cpuType,
-    });
+    context.changeHardware(
+      { key, why, fix: context.set("--cpu", cpuType) },
+      { with: `CPU type ${cpuType}` },
+      {
+        cpu: cpuType,
+      },
+    );
   const custom = cluster.cpuModels.find(({ id }) => `custom-${id}` === type);
   if (type.startsWith("custom-") && !custom) {
     context.remarks.add(`its CPU model ${type} is not defined, so Proxmox uses the default one`);

@@ -23,7 +23,7 @@ export function checkCpuCount(context: Context): void {
   const fix = context.set(...args, ...(topology.length > 0 ? ["--delete", topology.join()] : []));
   context.changeHardware(
     { key: "cores", why: `${node.name} has ${cpus} CPUs, but it needs ${needed}`, fix },
-    `with ${cpus} CPUs`,
+    { with: `${cpus} CPUs` },
     { ...changes, ...Object.fromEntries(topology.map((key) => [key, undefined])) },
   );
 }
@@ -45,7 +45,7 @@ export function checkKvm(context: Context): void {
       why: `${name} has no hardware virtualization (KVM)`,
       fix: `enable VT-x or AMD-V in the firmware of ${name}, or nested virtualization if it is a VM`,
     },
-    "with slow software emulation",
+    { with: "slow software emulation" },
     { kvm: "0", ...(isHostCpu && { cpu: "max" }) },
   );
 }
@@ -105,7 +105,7 @@ export function checkMachine(context: Context): void {
     ? `${node.name} no longer supports its machine version ${version}`
     : `its machine type ${type} is too new for ${node.name}`;
   const fix = isTooOld ? set : `upgrade ${node.name}, or ${set}`;
-  context.changeHardware({ key: "machine", why, fix }, `with machine type ${nearest}`, { machine });
+  context.changeHardware({ key: "machine", why, fix }, { with: `machine type ${nearest}` }, { machine });
 }
 
 /** Proxmox pins a Windows VM without a version to that of its creation, or to 5.1 if that was before QEMU 9.1. */
@@ -161,7 +161,7 @@ export const checkNuma: Check = (context, key, value) => {
   const changed = withProperty(value, "hostnodes", String(own[0]));
   const why = `${context.node.name} has no NUMA node ${missing}`;
   const fix = context.set(`--${key}`, changed);
-  context.adjust({ kind: "hardware", key, value: changed, summary: "without NUMA pinning", why, fix });
+  context.adjust({ kind: "hardware", key, value: changed, summary: { without: "NUMA pinning" }, why, fix });
 };
 
 /** `taskset` fails only if none of the CPUs exists. */

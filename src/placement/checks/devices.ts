@@ -174,7 +174,7 @@ export const checkRng: Check = (context, key, value) => {
     kind: "hardware",
     key,
     value: changed,
-    summary: `with ${key} from /dev/urandom`,
+    summary: { with: `${key} from /dev/urandom` },
     why,
     fix,
   });
@@ -191,7 +191,7 @@ export const checkDisplay: Check = (context, key, value) => {
     kind: "hardware",
     key,
     value: value.replace("virtio-gl", "virtio"),
-    summary: "without 3D acceleration",
+    summary: { without: "3D acceleration" },
     why: `${name} lacks a GPU or the OpenGL libraries`,
     fix: `if ${name} has a GPU, run there: apt install libgl1 libegl1. Otherwise, ${context.set("--vga", "virtio")}`,
   });

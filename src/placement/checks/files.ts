@@ -50,7 +50,7 @@ export const checkCloudInitSnippets: Check = (context, key, value) => {
         .split(",")
         .filter((part) => !volids.some((volid) => part.endsWith(`=${volid}`)))
         .join() || undefined,
-    summary: `without ${key}`,
+    summary: { without: key },
     why:
       whyStorageIsLost(context, first.storage) ??
       `${context.node.name} does not have its cloud-init snippet ${volids.join(", ")}`,
@@ -200,7 +200,7 @@ function omitLines(
     kind: kindOf(omitted),
     key,
     value: lines.flatMap(({ line, why }) => (why ? [] : line)).join("\n") || undefined,
-    summary: `without ${[...new Set(omitted.map(nameOf))].join(", ")}`,
+    summary: { without: [...new Set(omitted.map(nameOf))].join(", ") },
     why: lines.flatMap(({ why }) => why || []).join(", and "),
     fix,
   });

@@ -14,7 +14,7 @@ export const checkNetworkCard: Check = (context, key, value) => {
   const bridges = context.hardware()?.bridges;
   const { name } = context.node;
   const refuse = (why: string, fix: string, more = {}) =>
-    context.changeHardware({ key, why, fix, ...more }, `without ${key}`, { [key]: undefined });
+    context.changeHardware({ key, why, fix, ...more }, { without: key }, { [key]: undefined });
   const plug = choosePlug(context, key, value, own);
   if ("obstacle" in plug) {
     const { why, fix, mapping, needsHome } = plug.obstacle;
@@ -37,7 +37,7 @@ export const checkNetworkCard: Check = (context, key, value) => {
     const [why, fix] = bridges.has(own)
       ? [`you gave --map-bridge ${own}=${used}`, "leave out --map-bridge"]
       : [`${name} has no bridge ${own}`, addBridge(context, own)];
-    context.adjust({ kind: "network", key, value: moved, summary: `with ${key} on ${used}`, why, fix });
+    context.adjust({ kind: "network", key, value: moved, summary: { with: `${key} on ${used}` }, why, fix });
   }
   const makeAware = `make ${used} on ${name} VLAN aware (System > Network)`;
   if (card.has("trunks") && bridge.vlans !== "trunks")
@@ -59,7 +59,7 @@ export const checkNetworkCard: Check = (context, key, value) => {
     kind: "network",
     key,
     value: withProperty(moved, "mtu", String(bridge.mtu)),
-    summary: `with ${key} ${isMapped ? `on ${used} ` : ""}at MTU ${bridge.mtu}`,
+    summary: { with: `${key} ${isMapped ? `on ${used} ` : ""}at MTU ${bridge.mtu}` },
     why: `${key} has MTU ${card.get("mtu")}, but ${used} on ${name} has ${bridge.mtu}`,
     fix: `${isIsolated(plugged) ? "" : `raise the MTU of ${used} on ${name}, or `}${context.set(`--${key}`, withProperty(value, "mtu", undefined))}`,
   });
@@ -90,7 +90,7 @@ export const checkRawNetwork: Check = (context, key, link) => {
   const keys = [...context.settings.keys()].filter((one) => one.startsWith(prefix));
   context.changeHardware(
     { key, why, fix },
-    `without ${link}`,
+    { without: link },
     Object.fromEntries(keys.map((one) => [one, undefined])),
   );
 };

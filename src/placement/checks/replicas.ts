@@ -18,7 +18,7 @@ export function checkThinReplica(context: Context, volume: string, slot: string)
   if (renames === "unclear") {
     const why = `it was migrated and its disks were changed after the last sync, so ${slot} may not be the disk that was ${former}`;
     const fix = `tailmox replicate ${guest.id} ${node.name}`;
-    context.changeHardware({ key: slot, why, fix }, "with its disks matched by name", {});
+    context.changeHardware({ key: slot, why, fix }, { with: "its disks matched by name" }, {});
   }
   remarks.add(
     renames === "unclear" || renames.length === 0

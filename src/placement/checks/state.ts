@@ -79,7 +79,7 @@ export function checkProperties(context: Context): void {
     const why = `${newer.join(", ")} in ${key} needs Proxmox VE 9, but ${name} runs ${release}`;
     const older = newer.reduce((rest, property) => withProperty(rest, property, undefined), value);
     const fix = `upgrade ${name}, or ${context.set(`--${key}`, older)}`;
-    context.changeHardware({ key, why, fix }, `without ${newer.join(", ")} in ${key}`, { [key]: older });
+    context.changeHardware({ key, why, fix }, { without: `${newer.join(", ")} in ${key}` }, { [key]: older });
   }
 }
 

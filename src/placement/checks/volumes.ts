@@ -155,7 +155,7 @@ function checkPresentDisk(context: Context, { slot: key, volid, role, options }:
       kind: "cd",
       key,
       value,
-      summary: `with media=disk for ${key}`,
+      summary: { with: `media=disk for ${key}` },
       why,
       fix: importImage(context, key, volid),
     });
@@ -171,7 +171,7 @@ function reportMissing(context: Context, disk: GuestVolume, missing: Missing, is
   else if (role === "memory") discardMemory(context, why);
   // An image that is attached as a disk is usually the boot loader.
   else if (isSystem || isImage(disk))
-    context.changeHardware({ key, why, fix }, `without ${key}`, { [key]: undefined });
+    context.changeHardware({ key, why, fix }, { without: key }, { [key]: undefined });
   else context.omit("data", key, why, fix, code);
   if (role === "firmware" && context.adjustments.has(key))
     context.remarks.add(
@@ -188,7 +188,7 @@ function discardMemory(context: Context, why: string): void {
       kind: "state",
       key,
       value: undefined,
-      summary: "without its hibernated memory",
+      summary: { without: "its hibernated memory" },
       why,
       fix,
     });
@@ -387,7 +387,7 @@ function checkCd(context: Context, volume: GuestVolume, system: GuestVolume | un
   const presence = volid !== "cdrom" ? locate(context, volume) : context.isOrigin ? "present" : physical;
   if (typeof presence !== "object") return;
   const { why, fix, stopsMigration } = presence;
-  const summary = `without the CD in ${key}`;
+  const summary = { without: `the CD in ${key}` };
   if (context.options.purpose === "migration" && stopsMigration)
     context.blockMigration({ key, why, fix: eject });
   else if (system === undefined)
@@ -428,7 +428,7 @@ function checkCloudInitDrive(context: Context, volume: GuestVolume, system: Gues
       kind: "cd",
       key,
       value,
-      summary: `with its cloud-init drive on ${other.id}`,
+      summary: { with: `its cloud-init drive on ${other.id}` },
       why: missing.why,
       fix,
     });

@@ -67,7 +67,7 @@ test("a snapshot with the same device loses it too, and one with another device 
     key: "hostpci0",
     value: undefined,
     kind: "device",
-    summary: "",
+    summary: { with: "" },
     why: "",
     fix: "",
   } as const;
