@@ -7,7 +7,6 @@ import { counted } from "../format.ts";
 import { clock } from "../host/clock.ts";
 import { nextRunMs } from "../pve/replication/schedule.ts";
 import {
-  hasFoundDamage,
   NO_TEST_TAG,
   newestResults,
   type ScheduledTests,
@@ -119,7 +118,7 @@ function failed(result: TestResult, home = "NODE"): Finding {
     id: "test-failover-failed",
     guest,
     what: `guest ${guest} failed its test failover: ${message}`,
-    ...(hasFoundDamage(result)
+    ...(result.isDamaged
       ? {
           why: "A disk or the memory of one of the two nodes may be failing. Either copy may be the damaged one, so the next sync keeps this replica as saved data, and makes a new one.",
           fix: `check the disks of both nodes (Disks > Show S.M.A.R.T. values). After that sync, ${repeat}`,

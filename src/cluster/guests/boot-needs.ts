@@ -53,7 +53,7 @@ function seenNeeds(needs: BootNeeds, known: KnownGuests): RecordedNeed[] {
     if (!guest) return [];
     const where = guest.home === node ? " on the host itself" : "";
     const reason = `the ${rolesOf({ ...needs, resolvers }, address)} ${address} is ${guest.title}${where}`;
-    return [{ guest: guest.id, node, reason, isRouter: gateways.includes(address) }];
+    return [{ guest: guest.id, node, reason, usedAt: address, isRouter: gateways.includes(address) }];
   });
 }
 
@@ -88,7 +88,7 @@ function mayRemain(need: RecordedNeed, needs: BootNeeds, known: KnownGuests): bo
   if (need.isGuess) return isSelfHosted !== false && HEADSCALE.test(name);
   if (need.isRouter) return gateways.length === 0 || gateways.some((address) => !neighbours.has(address));
   // With the guest network, a node answers for the address of a guest that is at another site.
-  const isItsAddress = (address: string) => need.reason.includes(` ${address} `);
+  const isItsAddress = (address: string) => address === need.usedAt;
   const isStillUsed = resolvers.every(isItsAddress) || controlAddresses.some(isItsAddress);
   if (isStillUsed && isSameSite(known.settings, node, home) === false) return true;
   const areUnknown = (addresses: readonly string[]) =>

@@ -12,7 +12,7 @@ import { otherPoolsOf } from "../../pve/guests/storage.ts";
 import type { ClusterConfig, PveNode } from "../../pve/nodes.ts";
 import { findJob, jobsOf } from "../../pve/replication/jobs.ts";
 import { listLostPeriods } from "../../quorum/splits/periods.ts";
-import { AWAITS_OWNER, isSetAside } from "../../quorum/splits/set-aside.ts";
+import { isSetAside } from "../../quorum/splits/set-aside.ts";
 import { editFailovers, readOpenFailovers } from "../../state/records/failover-file.ts";
 import {
   type Failover,
@@ -35,7 +35,7 @@ import { keepsRunning, stopSecondInstance } from "../instances.ts";
 export const NOT_MERGED = "the changes to /etc/pve from both sides of a split are being merged";
 
 /** Why the holds stay for now. The caller passes `record` to `openRecords`, together with those of other guests. */
-export type Pending = Pick<HeldGuest, "state" | "reason" | "wayBack"> & { readonly record?: Failover };
+export type Pending = Omit<HeldGuest, "guest" | "isOwn"> & { readonly record?: Failover };
 
 /**
  * Decides what becomes of the holds on one guest's volumes on one node. `config` must be current: see
@@ -64,7 +64,7 @@ export async function reconcile(
   if (await hasConflict(cluster.here, guest)) return waiting("two guests have this VMID");
   // `hasCurrentFiles` has skipped `node` if it accepted no login at that moment, so its discarded changes are checked here.
   if ((await listLostPeriods(node)).length > 0) return waiting(NOT_MERGED);
-  if (!isOwn && (await isSetAside(node, guest))) return waiting(AWAITS_OWNER);
+  if (!isOwn && (await isSetAside(node, guest))) return AWAITS_OWNER;
   // A pool that the guest uses must be there on both nodes: one that is not imported would look like lost disks.
   const used = pools.filter((pool) => setup?.pools.includes(pool));
   const otherPools = [...new Set([...pools, ...otherPoolsOf(config, used)])].filter(
@@ -191,6 +191,11 @@ function withRecord(all: readonly FailoverRecord[], record: Failover): readonly 
   const isKnown = own.some((one) => one.fromNode === record.fromNode && isOpen(one) && one.stage !== "saved");
   return isKnown ? all : [...all, { ...record, takenMs }];
 }
+
+export const AWAITS_OWNER: Pending = {
+  ...waiting("changes to /etc/pve that affect the guest wait for your decision"),
+  awaitsOwner: true,
+};
 
 export function waiting(reason: string): Pending {
   return { state: "waiting", reason };

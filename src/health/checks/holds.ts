@@ -5,7 +5,6 @@ import { formatGuests } from "../../format.ts";
 import { restartHoldService } from "../../holds/install.ts";
 import { holdServicePart } from "../../parts/holds.ts";
 import { partTitle, requestPart } from "../../parts/steps.ts";
-import { AWAITS_OWNER } from "../../quorum/splits/set-aside.ts";
 import { COMPARE_UNIT, PROTECT_UNIT } from "../../state/records/hold-units.ts";
 import type { Check, Finding } from "../finding.ts";
 
@@ -144,7 +143,7 @@ function remainingHolds({ members }: InspectedCluster): Finding[] {
       return [{ ...stalled, what: `${COMPARE_UNIT} fails on ${name}, so its ZFS holds are not released` }];
     if (isStarting(member)) return [];
     const open = protection.held.filter(
-      ({ state, reason, wayBack }) => state !== "saving" && reason !== AWAITS_OWNER && !wayBack,
+      ({ state, awaitsOwner, wayBack }) => state !== "saving" && !awaitsOwner && !wayBack,
     );
     return [...Map.groupBy(open, ({ reason }) => reason)].map(([reason, held]): Finding => {
       const what = `${name} has a hold on the volumes of ${formatGuests(held.map(({ guest }) => guest))}: ${reason}`;

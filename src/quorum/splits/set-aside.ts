@@ -66,8 +66,6 @@ export async function isSetAside(node: Reader, guest: string): Promise<boolean> 
   return (await readState(node, SET_ASIDE_STATE))?.guests.includes(guest) ?? false;
 }
 
-export const AWAITS_OWNER = "changes to /etc/pve that affect the guest wait for your decision";
-
 /** Moves the copies of these periods to a directory of the node. */
 export async function closeSetAside(node: Host, ids: readonly string[], backupDir: string): Promise<void> {
   await node.change(

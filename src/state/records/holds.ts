@@ -32,12 +32,19 @@ const heldGuest = z.object({
   reason: line,
   /** Only if this node has the guest's disks and the guest's node has none: how the owner brings them together. */
   wayBack: line.optional(),
+  /** It waits for the owner's decision about changes to /etc/pve that were set aside. */
+  awaitsOwner: z.boolean().optional(),
 });
 export type HeldGuest = z.output<typeof heldGuest>;
 
+/** Up to commit 8f9cf9ed, only the reason said that a hold awaits the owner. */
+function withAwaitsOwner(held: HeldGuest): HeldGuest {
+  return held.reason.endsWith("wait for your decision") ? { awaitsOwner: true, ...held } : held;
+}
+
 const holdsJson = z.object({
   schemaVersion: z.literal(1),
-  guests: z.array(heldGuest),
+  guests: z.array(heldGuest.transform(withAwaitsOwner)),
   /** Why the changes to /etc/pve that a split has discarded could not be put back. */
   notPutBack: line.optional(),
 });

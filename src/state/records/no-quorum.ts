@@ -1,3 +1,4 @@
+import { isIP } from "node:net";
 import { z } from "zod";
 import type { Reader } from "../../host/host.ts";
 import { line } from "../../host/json.ts";
@@ -16,17 +17,25 @@ export const GUESTS_UNIT = "pve-guests.service";
 export const START_PARTS = ["start-without-quorum", "needed-guests"];
 export const UNFIT_PROBLEM = "start-without-quorum-unfit";
 
-const neededJson = z.object({
+const storedNeed = z.object({
   guest: z.string().regex(/^\d{1,9}$/),
   /** The node that needs it. The entry stays when the guest is failed over. */
   node: nodeName,
   /** Such as "the gateway 192.168.1.1 is guest 100 (router) of this host". */
   reason: line,
+  /** The address at which the node uses it. A guess has none. */
+  usedAt: line.optional(),
   isRouter: z.boolean(),
   /** It was recognized by its name, and not by its MAC address. */
   isGuess: z.boolean().optional(),
 });
-export type RecordedNeed = z.output<typeof neededJson>;
+export type RecordedNeed = z.output<typeof storedNeed>;
+
+/** Up to commit 8f9cf9ed, the address was recorded only in the reason. */
+const neededJson = storedNeed.transform((need): RecordedNeed => {
+  const usedAt = need.usedAt ?? need.reason.split(" ").find((word) => isIP(word));
+  return usedAt === undefined ? need : { ...need, usedAt };
+});
 
 const NEEDED_FILE = "/etc/pve/tailmox-needed-guests.json";
 

@@ -94,8 +94,8 @@ const queuedJson = z.object({
 export type QueuedTest = z.output<typeof queuedJson>;
 
 /** Format 6 has recorded damage only in the message. */
-export function hasFoundDamage({ isDamaged, message }: TestResult): boolean {
-  return isDamaged ?? message.includes("differed from its source");
+function withDamage(result: TestResult): TestResult {
+  return result.message.includes("differed from its source") ? { isDamaged: true, ...result } : result;
 }
 
 export function testResultOf(
@@ -134,7 +134,7 @@ const testsJson = z.object({
   nextTests: z.object({ schedule: line, afterMs: z.number() }),
   testQueue: z.array(queuedJson),
   /** The last result of each guest. */
-  testResults: z.array(resultJson),
+  testResults: z.array(resultJson.transform(withDamage)),
   firstTest: firstTestJson.optional(),
 });
 export type ScheduledTests = z.output<typeof testsJson>;

@@ -32,7 +32,7 @@ import {
 import { isUnderWay, type ListedTask, REPLACING, readListedTasks } from "../../../pve/guests/task-lists.ts";
 import type { ClusterConfig, PveNode } from "../../../pve/nodes.ts";
 import { findJob } from "../../../pve/replication/jobs.ts";
-import { AWAITS_OWNER, isSetAside } from "../../../quorum/splits/set-aside.ts";
+import { isSetAside } from "../../../quorum/splits/set-aside.ts";
 import { readFailovers } from "../../../state/records/failover-file.ts";
 import { type FailoverRecord, isOfOutage, isOpen, isWholeDisk } from "../../../state/records/failovers.ts";
 import { saveConfig } from "../../../state/records/saved-configs.ts";
@@ -42,7 +42,7 @@ import { syncSoon } from "../../../storage/replicas.ts";
 import { moveAdvice, stuckReplicas, whyStranded, withoutLeftDisks } from "../../../storage/unreplicated.ts";
 import type { ComparableVolume, Volume } from "../../../storage/volume.ts";
 import { isCloudInitName, isThin, withoutThin } from "../../../storage-tools/volume-names.ts";
-import { type Pending, waiting } from "../reconcile.ts";
+import { AWAITS_OWNER, type Pending, waiting } from "../reconcile.ts";
 import { dropCopy, listCopies } from "./copies.ts";
 import { hasOwnChanges, wasRestored } from "./restored.ts";
 import { findBegun, type Obsolete, setAside } from "./set-aside.ts";
@@ -179,7 +179,7 @@ async function selectVolumes(
 ): Promise<Obsolete | Outcome> {
   const present = await findSetup(config, guest);
   if (await hasConflict(cluster.here, guest)) return waiting("two guests have this VMID");
-  if (await isSetAside(node, guest)) return waiting(AWAITS_OWNER);
+  if (await isSetAside(node, guest)) return AWAITS_OWNER;
   if (present?.settings.size === 0) return waiting(UNREADABLE);
   if (found.some(({ name }) => isThin(name)))
     return selectVersions(cluster, node, { guest, old }, { config, found, records, tasks }, present);

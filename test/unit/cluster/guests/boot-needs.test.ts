@@ -51,7 +51,7 @@ test.each([
 });
 
 test("a DNS server stays while a node answers for it, and goes when there is a second one", () => {
-  const recorded = needs({ resolvers: [ADDRESS] });
+  const recorded = needs({ resolvers: [ADDRESS] }).map((need) => ({ ...need, reason: "any wording" }));
   expect(needs({ resolvers: [ADDRESS], ...answering(OTHER) }, [guest(CARD, "pve3")], recorded)).toEqual(
     recorded,
   );
