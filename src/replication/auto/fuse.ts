@@ -1,10 +1,9 @@
 import { usesFuse } from "../../pve/guests/fuse.ts";
 import { replicatedDisks } from "../../replica-plan/plan.ts";
-import type { Problem } from "../../state/problem.ts";
 import type { Surveyed } from "./survey.ts";
 
 /** The syncs of a container with FUSE and several volumes on LVM-thin promise less than others (quiesce.pl). */
-export function unfrozenSyncs({ guest, plans }: Surveyed): Omit<Problem, "members">[] {
+export function unfrozenSyncs({ guest, plans }: Surveyed) {
   const hasSeveral = plans.some(
     (plan) => plan.kind === "thin" && replicatedDisks(plan).filter(({ use }) => use !== "unused").length > 1,
   );
@@ -12,8 +11,8 @@ export function unfrozenSyncs({ guest, plans }: Surveyed): Omit<Problem, "member
   return [
     {
       id: "replica-not-frozen",
-      level: "advice",
-      what: "the volumes in the replica of GUESTS may be a moment apart",
+      level: "advice" as const,
+      what: (guests: string) => `the volumes in the replica of ${guests} may be a moment apart`,
       why:
         "A sync does not freeze a container while it uses FUSE, because it could hang. Each volume is consistent in " +
         "itself, but an application that writes to several of them may need a repair after a failover.",

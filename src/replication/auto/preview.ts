@@ -17,7 +17,7 @@ import { leftOutLines } from "../left-out.ts";
 import { describeTransfer, type PlannedSync, syncNotes } from "../plan.ts";
 import { outlookNotes, outlookOf, type PoolOutlook } from "./outlook.ts";
 import { isWanted, placeReplicas, RATE_ADVICE } from "./place.ts";
-import { because, fixesOf, reasonsOf } from "./problems.ts";
+import { because, fixesOf, reasonsOf, withVmids } from "./problems.ts";
 import { surveyNode } from "./survey.ts";
 import type { Target } from "./target.ts";
 
@@ -123,9 +123,6 @@ function skippedLines(skipped: readonly Skipped[]): string[] {
     const [why, fix] = [because(ids) + (same[0]?.why ?? ""), same[0]?.fix];
     return fix === undefined
       ? `Skipping ${formatGuests(ids)}${why}.`
-      : [
-          `!! Cannot replicate ${formatGuests(ids)}${why}.`,
-          `   Fix: ${fix.replaceAll("VMID", ids.join(" "))}`,
-        ];
+      : [`!! Cannot replicate ${formatGuests(ids)}${why}.`, `   Fix: ${withVmids(fix, ids)}`];
   });
 }

@@ -15,8 +15,11 @@ import { unfrozenSyncs } from "./fuse.ts";
 import { HarmfulFreeze, isWanted, type Placement } from "./place.ts";
 import { type ClusterView, isRestorable, type Survey, type Surveyed } from "./survey.ts";
 
-/** In `what`, GUESTS stands for "guests 100, 104", BECAUSE introduces a reason, and in `fix`, VMID stands for "100 104". */
-type Draft = Omit<Problem, "members">;
+/** A finding before it is known which guests share it. */
+interface Draft extends Omit<Problem, "members" | "what"> {
+  /** `guests` is such as "guests 100, 104", and `because` introduces a reason. */
+  readonly what: (guests: string, because: string) => string;
+}
 
 export function problemsOf(
   view: ClusterView,
@@ -35,16 +38,15 @@ export function problemsOf(
       guest: one.guest,
     }));
   });
-  return [...Map.groupBy(drafts, ({ draft }) => JSON.stringify(draft)).values()].flatMap((same) => {
+  const keyOf = (draft: Draft) => JSON.stringify({ ...draft, what: draft.what("", "") });
+  return [...Map.groupBy(drafts, ({ draft }) => keyOf(draft)).values()].flatMap((same) => {
     const ids = same.map(({ guest }) => guest.id).sort((a, b) => Number(a) - Number(b));
     return same.slice(0, 1).map(({ draft, guest }) => ({
       ...draft,
       members: [guest.home],
       guests: ids,
-      what: draft.what
-        .replace("GUESTS", ids.length === 1 ? guest.title : formatGuests(ids))
-        .replace(BECAUSE, because(ids)),
-      fix: draft.fix.replaceAll("VMID", ids.join(" ")),
+      what: draft.what(ids.length === 1 ? guest.title : formatGuests(ids), because(ids)),
+      fix: withVmids(draft.fix, ids),
     }));
   });
 }
@@ -52,7 +54,8 @@ export function problemsOf(
 function loss(view: ClusterView, one: Surveyed, job: LostJob, errors: readonly UserError[]): Draft {
   const { guest, record } = one;
   const cause = job.cause === "node" ? "a node left the cluster" : "the job was deleted";
-  const what = `replication of GUESTS from ${guest.home} to ${job.target} ended when ${cause}`;
+  const what = (guests: string) =>
+    `replication of ${guests} from ${guest.home} to ${job.target} ended when ${cause}`;
   if (one.isQueued || (isWanted(one) && errors.length === 0 && one.busy === undefined)) {
     const why =
       "A new initial sync is under way or about to begin. Its replica can be used once it is complete.";
@@ -103,8 +106,8 @@ function gap(
   errors: readonly UserError[],
   copies: readonly BackupCopy[],
 ): Draft[] {
-  const what = (reason: string) =>
-    `GUESTS on ${one.guest.home} cannot be replicated automatically${BECAUSE}${reason}`;
+  const what = (reason: string) => (guests: string, because: string) =>
+    `${guests} on ${one.guest.home} cannot be replicated automatically${because}${reason}`;
   const why = "If that site fails, no other site has a replica. tailmox tries again every 5 min.";
   if (errors.length === 0) {
     if (!isWanted(one) || one.busy === undefined || one.leftLock?.isHarmless === false) return [];
@@ -145,7 +148,7 @@ function locked(one: Surveyed): Draft[] {
   const { lock, isHarmless, fix } = leftLock;
   const about = {
     guest: guest.id,
-    what: `GUESTS is locked (${lock}), although no task is working on it`,
+    what: (guests: string) => `${guests} is locked (${lock}), although no task is working on it`,
     fix,
   };
   const refusal = "Proxmox refuses to start, change, migrate or back up a locked guest.";
@@ -161,7 +164,10 @@ function locked(one: Surveyed): Draft[] {
       ];
 }
 
-const BECAUSE = "BECAUSE";
+/** Fills in the placeholder of a command that was advised for each of these guests. */
+export function withVmids(fix: string, ids: readonly string[]): string {
+  return fix.replace(/(?<=tailmox replicate (?:--\S+ )*)VMID/g, ids.join(" "));
+}
 
 /** Introduces a reason that was written for one guest. */
 export function because(ids: readonly string[]): string {
@@ -176,7 +182,7 @@ function unskipped({ settings }: ClusterView, { guest, plans }: Surveyed): Draft
     .map((plan) => ({
       id: "disk-not-skipped",
       level: "advice",
-      what: `${guest.title} has a disk that Proxmox cannot replicate to ${plan.target}`,
+      what: () => `${guest.title} has a disk that Proxmox cannot replicate to ${plan.target}`,
       why: 'Its job fails until that disk has "Skip replication" set.',
       fix: `replicate it without that disk: tailmox replicate ${guest.id} ${plan.target}`,
     }));

@@ -131,6 +131,7 @@ test.each([
     takeSnapshot(sim.node("pve3"), `${POOL}/${name}@__replicate_100-0_5__`);
     const [finding] = await settle(sim);
     expect(jobs(sim)).toEqual([]);
+    expect(finding?.fix).toStartWith("if a guest with this VMID has just been deleted");
     await shell(sim, "pve3", /zfs rename \S+ [^\s.]+/.exec(finding?.fix ?? "")?.[0] ?? "");
     expect(await settle(sim)).toEqual([]);
     expect(jobs(sim)).toEqual(["100-0 pve3"]);
