@@ -12,7 +12,7 @@
  *   closed  The service is done, and the saved data waits for the user (unreplicated/saved-data.ts). Mounting the data marks
  *           it as "inspected", and deleting it deletes the record.
  *
- * On LVM-thin the command first makes the disks from the replica (promote.ts), and the old disks are saved where they are.
+ * On LVM-thin the executor first makes the disks from the replica (promote.ts), and the old disks are saved where they are.
  *
  * A guest without a replica is first restored from its backup (from-backup/restore.ts), and its old disks count as whole disks.
  *

@@ -1,4 +1,4 @@
-/** The plan that takes a guest back to a restore point, by the steps of ../make-live.ts. */
+/** The plan that takes a guest back to a restore point, by the steps of src/failover/make-live.ts. */
 
 import { returnAfterSwitch } from "../activity/pauses.ts";
 import type { Cluster } from "../cluster/cluster.ts";

@@ -18,6 +18,24 @@ test("every page and heading of docs/ that the code cites or points to is there"
   expect(broken).toEqual([]);
 });
 
+test("every source file that a comment or a page names is there", async () => {
+  const files = [...new Glob("{src,lab,test,bench,research,scripts}/**/*.{ts,tsx}").scanSync(projectDir)];
+  // A name may leave out the folders that its context implies.
+  const known = new Set(
+    files.flatMap((file) => file.split("/").map((_, at, all) => all.slice(at).join("/"))),
+  );
+  const broken: string[] = [];
+  for (const file of [...PAGES, ...files]) {
+    const text = await readFile(join(projectDir, file), "utf8");
+    const prose = file.endsWith(".md") ? text : (text.match(/^\s*(?:\/\/|\/?\*).*/gm) ?? []).join("\n");
+    for (const [name] of prose.matchAll(/(?<=[\s(`])(?:\.\.?\/)*[a-z][\w/-]*(?:\.test)?\.tsx?\b(?!\.net)/g)) {
+      const isThere = known.has(normalize(name)) || known.has(join(dirname(file), name));
+      if (!isThere) broken.push(`${file}: ${name}`);
+    }
+  }
+  expect(broken).toEqual([]);
+});
+
 test("every link from one page of the documents to another leads to a page and a heading", async () => {
   const broken: string[] = [];
   for (const file of PAGES) {

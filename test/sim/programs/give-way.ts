@@ -12,7 +12,7 @@ import { breakSlowStreams } from "./zfs-streams.ts";
 
 /*
  * What src/holds/give-way.pl does. A stream keeps no simulated volume busy, and a task that is interrupted puts nothing
- * back. The script itself is tested in test/unit/pve/zfs.
+ * back. The script itself is tested in test/unit/holds/give-way.test.ts.
  */
 
 const isPin = ({ name }: Snapshot) => /^(?:tailmox-lost-|recv-)/.test(name);

@@ -1,4 +1,4 @@
-/* Where a replica that differs from its guest is still reported. ../everyday.test.ts has the cases in which it is not. */
+/* Where a replica that differs from its guest is still reported. ../guests/everyday.test.ts has the other cases. */
 
 import { expect } from "bun:test";
 import { editConfig } from "../../sim/programs/guest-tasks.ts";
