@@ -130,9 +130,9 @@ export function whatIsMeant(argv: readonly string[], commands: Commands): Comman
   }
 }
 
-function usageError({ code, message }: CommanderError, path: readonly string[]): UserError {
+function usageError({ code, message: output }: CommanderError, path: readonly string[]): UserError {
   const name = ["tailmox", ...path].join(" ");
-  const [first = "", suggestion] = message.replace(/^error: /, "").split(/\n\((Did you mean .*)\)$/);
+  const [first = "", suggestion] = output.replace(/^error: /, "").split(/\n\((Did you mean .*)\)$/);
   // The value of a mistyped option may be a secret, and so may a surplus argument.
   const what = first
     .replace(/^(unknown option '(?:--[^=]*(?==)|-p(?=[^']))).*/s, "$1'")

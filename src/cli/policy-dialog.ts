@@ -22,14 +22,9 @@ export function policyDialog(
     diff(before, after, added) {
       for (const line of diffLines(before, after)) screen.say(line);
       if (added.length > 0) screen.say("\nAdds:");
-      for (const line of added.flatMap((one) => wrap(additionLabel(one), "  ", "    "))) screen.say(line);
+      for (const line of added.flatMap((one) => wrap(one, "  ", "    "))) screen.say(line);
     },
     note: (message) => screen.say(message),
     agree: () => agreed(plan, flags, context),
   };
-}
-
-/** `added` is part of --json, where the nodes are called "members". */
-function additionLabel(added: string): string {
-  return added.replace(/^members(?= -> )|(?<= -> )members(?=:)/g, "nodes");
 }

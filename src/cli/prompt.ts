@@ -55,7 +55,7 @@ export function watchTerminal(): Terminal {
   process.on("SIGHUP", hangUp);
   for (const stream of [process.stdout, process.stderr]) stream.on("error", hangUp);
   process.on("uncaughtException", (error) => {
-    if (isGone && /setRawMode|EIO|EPIPE/.test(error.message)) return;
+    if (isGone && /setRawMode|EIO|EPIPE/.test(String(error))) return;
     // Any other error ends the process, as it would without this handler.
     console.error(error);
     process.exit(1);

@@ -44,11 +44,11 @@ export function sectionAt(place: string): Section | undefined {
   const topic = part?.topic ?? first;
   const wanted = termsOf(words.join(" "));
   const found = allSections().filter(
-    (section) => section.topic === topic && wanted.every((term) => section.title.includes(term)),
+    (section) => section.topic === topic && wanted.every((term) => section.terms.includes(term)),
   );
   const inside = found.filter(({ text }) => part?.text.includes(text));
   const best = inside.length > 0 ? inside : found;
-  return best.find(({ title }) => title.join() === wanted.join()) ?? best[0];
+  return best.find(({ terms }) => terms.join() === wanted.join()) ?? best[0];
 }
 
 /** After one of these topics, a single word may be a subcommand, as in `tailmox help qdevice add`. */
@@ -72,5 +72,5 @@ export function placeOf(section: Section): string {
 /** The number of headings with this word. */
 function uses(word: string): number {
   const [term = ""] = termsOf(word);
-  return allSections().filter(({ title }) => title.includes(term)).length;
+  return allSections().filter(({ terms }) => terms.includes(term)).length;
 }

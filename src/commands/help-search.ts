@@ -39,21 +39,21 @@ export function search(words: string): Match[] {
 /** The more of a heading the words cover, the better. */
 function inHeading(section: Section, wanted: readonly string[]): Scored | undefined {
   const isEligible = ({ topic, level }: Section) => level === 1 || !GENERATED.includes(topic);
-  const { heading, title } = section;
-  if (!isEligible(section) || !wanted.every((term) => title.includes(term))) return undefined;
+  const { heading, terms } = section;
+  if (!isEligible(section) || !wanted.every((term) => terms.includes(term))) return undefined;
   // A heading that several pages have, such as "Limits", means little without its page.
   const isCommon = allSections().some((one) => one !== section && one.heading === heading && isEligible(one));
-  const covered = isCommon ? 0 : Math.min(1, wanted.length / title.length);
+  const covered = isCommon ? 0 : Math.min(1, wanted.length / terms.length);
   return { section, kind: "heading", score: 4 * covered + weightOf(section, wanted) };
 }
 
 function inText(section: Section, wanted: readonly string[]): Scored | undefined {
-  const { topic, title, body } = section;
+  const { topic, terms, body } = section;
   if (countPhrase(body, wanted) > 0) return { section, kind: "phrase", score: weightOf(section, wanted) };
-  const names = [...title, ...termsOf(topic)];
+  const names = [...terms, ...termsOf(topic)];
   const rest = wanted.filter((term) => !names.includes(term));
   // The topic alone would match every section of its page.
-  const isOnlyTopic = rest.length === 0 && !wanted.some((term) => title.includes(term));
+  const isOnlyTopic = rest.length === 0 && !wanted.some((term) => terms.includes(term));
   if (isOnlyTopic || !rest.every((term) => body.includes(term))) return undefined;
   const named = wanted.length - rest.length;
   const weight = Math.min(...wanted.map((term) => weightOf(section, [term])));

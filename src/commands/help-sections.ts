@@ -12,7 +12,7 @@ export interface Section {
   /** The same without the subsections. */
   readonly own: string;
   /** The terms of the heading. */
-  readonly title: readonly string[];
+  readonly terms: readonly string[];
   /** The terms of `own`, below the heading. */
   readonly body: readonly string[];
   /** What `own` has between backticks. */
@@ -66,7 +66,7 @@ function sectionsOf(topic: string, page: string): Section[] {
       level,
       text: page.slice(start, later.find((one) => one.level <= level)?.start),
       own,
-      title: termsOf(heading.replace(/^\d+\. /, "")),
+      terms: termsOf(heading.replace(/^\d+\. /, "")),
       body: termsOf(own.replace(/^.*|<!--.*?-->|(?<=\])\([^)]+\)/g, "")),
       code: own.match(/```[\s\S]*?```|`[^`]+`/g)?.join() ?? "",
     };

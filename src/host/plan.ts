@@ -32,11 +32,12 @@ export interface PlannedStep {
   readonly plainTitle?: string;
 }
 
-/** The steps that an earlier consent can cover (src/setup/one-plan.ts, src/membership/up/new-name.ts). */
+/** The steps that code looks for in a plan, such as those that an earlier consent can cover (src/setup/one-plan.ts). */
 export type StepCode =
   | "certificate"
   | "create-cluster"
   | "enable-network"
+  | "hosts-file"
   | "join-cluster"
   | "record-left-out"
   | "renumber-guests"

@@ -77,7 +77,15 @@ const REPEATED = /^write |^sh -c |if it runs$/;
 /** systemd takes this prefix for the priority of a line (sd-daemon(3)). All lines of tailmox-config.service are notices. */
 const WARNING = "<4>";
 
-export const ATTEMPTED = "Tried to";
+const ATTEMPTED = "Tried to";
+
+/**
+ * Reads an action back from the journal, which keeps only its text, and also has the lines of earlier releases. Actions
+ * have the same `kind` if they differ only in their object and their node.
+ */
+export function parseAction(text: string): { readonly hasFailed: boolean; readonly kind: string } {
+  return { hasFailed: text.startsWith(ATTEMPTED), kind: text.replace(/ .*?, because /, " ") };
+}
 
 const DONE: Readonly<Record<Action["verb"], string>> = {
   start: "Started",

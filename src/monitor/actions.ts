@@ -3,7 +3,7 @@
 import { z } from "zod";
 import type { Gathered, Probe } from "../host/gather.ts";
 import { line } from "../host/json.ts";
-import { ATTEMPTED } from "../host/unattended.ts";
+import { parseAction } from "../host/unattended.ts";
 import { unix } from "../host/unix-text.ts";
 import type { History } from "./history.ts";
 import type { ClusterView } from "./view.ts";
@@ -54,7 +54,7 @@ export function watchActions(
     if (events.length > 0) history.note("actions", Object.fromEntries(known));
     // Each run of a timer is a new process, which logs the same failure again.
     const isRepeated = ({ text }: Event, index: number) =>
-      text.startsWith(ATTEMPTED) &&
+      parseAction(text).hasFailed &&
       [...history.events(), ...events.slice(0, index)].some((one) => one.text === text);
     return folded(events.filter((one, index) => !isRepeated(one, index))).sort((a, b) => a.time - b.time);
   };
@@ -65,8 +65,7 @@ const MOST_ALIKE = 5;
 
 /** A boot that starts fifty guests must not push everything else off the list. */
 function folded(events: readonly Event[]): Event[] {
-  const kindOf = ({ text }: Event) => text.replace(/ .*?, because /, " ");
-  return [...Map.groupBy(events, kindOf).values()].flatMap((alike) =>
+  return [...Map.groupBy(events, ({ text }) => parseAction(text).kind).values()].flatMap((alike) =>
     alike.length <= MOST_ALIKE
       ? alike
       : alike

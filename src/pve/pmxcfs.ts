@@ -83,10 +83,10 @@ export function isRejoining(journal: string): boolean {
 export function waitingMs(journal: string, nowMs: number): number | undefined {
   let since: number | undefined;
   for (const line of journal.split("\n")) {
-    const [, time, message = ""] = NOTICE.exec(line) ?? [];
+    const [, time, notice = ""] = NOTICE.exec(line) ?? [];
     if (time === undefined) continue;
-    if (/^(?:starting data sync|received sync request)/.test(message)) since ??= Number(time) * 1000;
-    if (/^(?:received all states|all data is up to date)/.test(message)) since = undefined;
+    if (/^(?:starting data sync|received sync request)/.test(notice)) since ??= Number(time) * 1000;
+    if (/^(?:received all states|all data is up to date)/.test(notice)) since = undefined;
   }
   return since === undefined ? undefined : Math.max(0, nowMs - since);
 }

@@ -151,13 +151,13 @@ async function expectOne(writer: Writer, status: PvecmStatus, node: string): Pro
   const conf = parseCorosyncConf((await writer.text(MASTER_CONF)) ?? "");
   const ofPair = conf && primaryOf(conf.nodes, conf.qdevice) ? 3 : 2;
   if (status.expectedVotes !== ofPair || status.totalVotes !== 1) {
-    throw failed(writer.name, node, `only ${status.totalVotes} of ${status.expectedVotes} votes`);
+    throw failed(writer.name, node, `only ${status.totalVotes} of ${status.expectedVotes} votes`, true);
   }
   await expectVotes(writer, 1, (_command, _likely, { stderr }) => failed(writer.name, node, stderr.trim()));
 }
 
-function failed(remainingNode: string, node: string, lastError: string): UserError {
-  const quorum = /no quorum|Permission denied|not ready|^only \d+ of/.test(lastError);
+function failed(remainingNode: string, node: string, lastError: string, lacksVotes = false): UserError {
+  const quorum = lacksVotes || /no quorum|Permission denied|not ready/.test(lastError);
   return new UserError(
     "E_DELNODE",
     `${remainingNode} could not remove ${node} from the cluster: ${lastError}`,

@@ -189,9 +189,9 @@ export async function needsReboot(host: Reader, kernels: Kernels): Promise<boole
     });
   const { stdout } = await runOrThrow(host, LIST_REBOOT_REASONS, failure, { timeoutMs: 30_000 });
   const reasons = plain(stdout).split("\n").filter(Boolean);
-  const isOtherKernel = (reason: string) =>
-    (reason.startsWith("vmlinuz-") || isKernel({ name: reason, from: null, to: "" })) &&
-    !reason.includes(kernels.running);
+  const isOtherKernel = (name: string) =>
+    (name.startsWith("vmlinuz-") || isKernel({ name, from: null, to: "" })) &&
+    !name.includes(kernels.running);
   // After a power failure the new kernel may date from before this boot, and so be missing from the reasons.
   return (
     kernelToTry(kernels) !== undefined ||

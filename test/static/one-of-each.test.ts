@@ -53,44 +53,52 @@ test.each([
   expect(STORAGE_TYPES.test(code) || CONTENT_TYPES.test(code)).toBe(expected);
 });
 
-/** The fields that hold our own sentences. `likely` and `reason` often quote another program, which may be matched. */
-const SENTENCE = "(?:message|fix|title|why|what|detail|headline|refusal)";
-/** Removing a final full stop and joining lines do not depend on the wording. */
+/** The names of our own sentences. Another program's text is called `stderr`, `output` or `likely`, and may be matched. */
+const SENTENCE =
+  "(?:message|fix|title|why|what|detail|headline|refusal|reason|remark|summary|sentence|fault|trouble|advice)";
+/** Removing a final full stop, escaping characters, and joining or splitting lines do not depend on the wording. */
+const ANY_WORDING = String.raw`/\\\.\$/|/\[\^|"\\n"`;
 const MATCHES_SENTENCE = new RegExp(
-  String.raw`\b${SENTENCE}\??\.(?:includes|startsWith|endsWith|match|replace|replaceAll)\((?!/\\\.\$/|"\\n")` +
-    String.raw`|\.(?:test|exec)\((?:\w+\??\.)*${SENTENCE}\b`,
+  [
+    String.raw`\b${SENTENCE}\s*\??\.(?:includes|(?:starts|ends)With|indexOf|search|split|(?:match|replace)(?:All)?)\((?!${ANY_WORDING})`,
+    String.raw`\.(?:test|exec)\((?:\w+\??\.)*${SENTENCE}\b`,
+    // Codes have up to three words. The name of a step is shown as well.
+    String.raw`\b${SENTENCE} [!=]== (?:\x60|"(?:[^" ]+ ){3}|[A-Z_]{4,}\b)|\bname [!=]== "\w+ `,
+  ].join("|"),
 );
 
 test.each([
   ['error.message.includes("is locked")', true],
   ['step.title.replace(/^the /, "")', true],
   ["/^run /.test(finding?.fix)", true],
+  ['need.reason\n  .split(" ")', true],
+  ['summary === "without its hibernated memory"', true],
+  ["reason !== AWAITS_OWNER", true],
+  ['step.name === "hosts file"', true],
+  ['refusal.why === "name taken"', false],
   ['message.replace(/\\.$/, "")', false],
   ['stderr.includes("dataset is busy")', false],
 ])("whether %s matches one of our sentences is recognized", (code, expected) => {
   expect(MATCHES_SENTENCE.test(code)).toBe(expected);
 });
 
-const FOREIGN = "The text is another program's.";
-
 const RULES: readonly Rule[] = [
   {
     what: "matching our own sentences, which only the reader of a stored format may do",
     pattern: MATCHES_SENTENCE,
-    home: ["state/records/"],
+    home: ["failover-format", "holds", "network", "no-quorum", "scheduled-tests"].map(
+      (name) => `state/records/${name}.ts`,
+    ),
+    // These only shape what is shown or logged. Nothing that changes a host may be added here.
     except: {
-      "cli/prompt.ts": FOREIGN,
-      "membership/up/refusal-messages.ts": FOREIGN,
-      "program.ts": FOREIGN,
-      "pve/pmxcfs.ts": FOREIGN,
-      "tailnet/cli/login.ts": FOREIGN,
-      "commands/help-": "It searches the manual.",
       "health/finding.ts": "It keeps the name of a node from being capitalized.",
       "health/situation/answer.ts": "It sets off the command in a fix, which another node may have stored.",
-      "host/unattended.ts": "It keeps routine writes out of a service's log.",
-      "monitor/notify.ts": "It makes a title fit for an HTTP header.",
+      "host/unattended.ts": "It keeps routine writes out of a service's log, and reads that log back.",
+      "membership/remote/remote-up.ts": "It relays the progress that another host prints.",
+      "membership/rename/preview.ts": "It gives a command that has failed the name that the host still has.",
+      "monitor/page/format.ts": "It keeps the name of a node from being capitalized.",
       "monitor/page/sections.tsx": "It does not repeat a command that the fix has named.",
-      "replication/auto/": "It fills in the placeholder VMID, once it knows which guests share a fix.",
+      "replication/auto/problems.ts": "It fills in a command's VMID, once it knows which guests share a fix.",
     },
   },
   {

@@ -30,6 +30,7 @@ export function hostsFile({ node, address, before, entries }: HostsFileSpec): St
   const now = before === undefined ? "" : ` (${before} becomes ${node}.lan)`;
   return {
     name: "hosts file",
+    code: "hosts-file",
     plainTitle: "point the names of the nodes to their tailnet addresses",
     title:
       before === address

@@ -131,8 +131,11 @@ export function preflightTable(peers: readonly ReachedPeer[]): string[] {
     ...(served ? ["443"] : []),
     "8006",
   ];
-  const rows = peers.map(({ node, reach }) => row(node.name, reach, served));
-  return ["", ...fitted([[...head, "udp 5405-12"], ...rows]), ...peers.flatMap(findingLines), ""];
+  const table = (hasRegions: boolean) => [
+    [...head, "udp 5405-12"],
+    ...peers.map(({ node, reach }) => row(node.name, reach, served, hasRegions)),
+  ];
+  return ["", ...fitted(table(true), table(false)), ...peers.flatMap(findingLines), ""];
 }
 
 function findingLines({ node, reach }: ReachedPeer): string[] {
@@ -147,14 +150,14 @@ export function formatFinding(name: string, { what, likely, fix }: Finding, mark
   return [`${mark} ${name}  ${what}`, `   Likely: ${likely}`, `   Fix: ${fix}`];
 }
 
-function row(name: string, reach: ReachedPeer["reach"], served: boolean): string[] {
+function row(name: string, reach: ReachedPeer["reach"], served: boolean, hasRegion: boolean): string[] {
   if (reach.kind !== "tried") return [name, reach.kind === "offline" ? "offline" : "no reply"];
   const { path, echoes, packets, ports, udp } = reach;
   const rtt = rttFigures(echoes.rttMs);
   const lost = 1 - echoes.rttMs.length / echoes.sent;
   return [
     name,
-    formatPath(path),
+    path.kind === "DERP" && !hasRegion ? "DERP" : formatPath(path),
     milliseconds(rtt?.median),
     milliseconds(rtt?.jitter),
     `${Math.round(lost * 100)} %`,
@@ -180,12 +183,7 @@ const WIDTH = 74;
  * Narrows a table that is too wide. It drops padding first, then the DERP region (a finding repeats it), then the ends
  * of names.
  */
-function fitted(rows: readonly (readonly string[])[]): string[] {
-  const bare = rows.map(([name = "", path = "", ...cells]) => [
-    name,
-    path.replace(/^DERP .*/, "DERP"),
-    ...cells,
-  ]);
+function fitted(rows: readonly string[][], bare: readonly string[][]): string[] {
   const tries = [alignColumns(rows), alignColumns(rows, 1), alignColumns(bare, 1)];
   const fits = tries.find((lines) => widest(lines) <= WIDTH);
   if (fits) return fits;

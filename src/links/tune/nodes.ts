@@ -8,14 +8,15 @@ import { sameName } from "../../pve/types.ts";
 import { type TotemSettings, totemTimers } from "../forecast/timers.ts";
 import { isGuarded } from "./tune-guard.ts";
 
-/** Lists the reasons why these nodes are not one healthy ring with this file and these timeouts. */
+/** Lists the reasons why these nodes are not one healthy ring with this file, and with these timeouts if any are given. */
 export function faults(
   states: readonly CorosyncState[],
-  wanted: { readonly conf: string; readonly settings: TotemSettings },
+  wanted: { readonly conf: string; readonly settings?: TotemSettings },
 ): string[] {
   const nodes = parseCorosyncConf(wanted.conf)?.nodes ?? [];
   // Nodes that are offline on purpose still count when corosync derives its timeouts.
-  const timers = expectedRuntime(wanted.settings, Math.max(states.length, nodes.length), firstLink(nodes));
+  const hosts = Math.max(states.length, nodes.length);
+  const timers = wanted.settings ? expectedRuntime(wanted.settings, hosts, firstLink(nodes)) : [];
   return withoutAbsentNodes(states, nodes).flatMap(({ name, conf, quorate, runtime, linksDown }) => {
     const joined = [...runtime].filter(
       ([key, value]) => /\.members\.\d+\.status$/.test(key) && value === "joined",

@@ -163,7 +163,7 @@ function guardsLeft(all: readonly Host[], ms: number): Promise<string[]> {
 async function rollBack(
   { here, corosync }: Cluster,
   all: readonly Host[],
-  { id, texts, settings, confirmWithinMs }: Tuning,
+  { id, texts, confirmWithinMs }: Tuning,
   cause: unknown,
   display: StepDisplay,
 ): Promise<UserError> {
@@ -185,12 +185,11 @@ async function rollBack(
   } catch (error) {
     shown.update(`waiting for the automatic rollback: ${messageOf(error)}`);
   }
-  const wanted = { conf: isUnchanged ? texts.old : texts.back, settings: settings.old };
+  // The running timeouts may have been derived from an even older token, so they are not compared.
+  const wanted = { conf: isUnchanged ? texts.old : texts.back };
   let left = ["no node responds"];
   await waitFor(confirmWithinMs + 150_000, 2_000, async () => {
     left = faults(await Promise.all(all.map(readCorosyncState)), wanted);
-    // The running timeouts may have been derived from an even older token, so a mismatch is not new.
-    left = left.filter((fault) => !fault.includes("runtime."));
     if (left[0] !== undefined) shown.update(left[0]);
     return left.length === 0;
   });

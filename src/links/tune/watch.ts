@@ -57,7 +57,7 @@ export async function watchRing(
     if (now > spec.deadline) {
       throw new Error(wrong[0] ?? "the membership kept changing, or links kept going down");
     }
-    const onlyTimers = wrong.length > 0 && wrong.every((fault) => fault.includes("runtime."));
+    const onlyTimers = wrong.length > 0 && faults(states, { conf: spec.conf }).length === 0;
     onlyTimersSince = onlyTimers ? (onlyTimersSince ?? now) : undefined;
     const lagMs = now - (onlyTimersSince ?? now);
     if (lagMs > 15_000) throw new Error(`corosync did not apply them: ${wrong[0]}`);

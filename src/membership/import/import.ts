@@ -267,6 +267,6 @@ const DUMPS = "/var/lib/pve-cluster/backup";
 /** It prints only guest configurations, because the dump also contains passwords. */
 const GUESTS_IN_DUMP = ["zgrep", "-aohE", "'[0-9]+\\.conf',X'[0-9A-Fa-f]*'"] as const;
 
-function reasonsOf(failures: readonly { readonly reason: string }[]): string[] {
-  return failures.map(({ reason }) => reason);
+function reasonsOf(failures: readonly { readonly likely: string }[]): string[] {
+  return failures.map(({ likely }) => likely);
 }

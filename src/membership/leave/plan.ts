@@ -41,7 +41,7 @@ import {
   whoKnows,
 } from "../remove/forget-node.ts";
 import { forgetRights } from "../remove/forget-rights.ts";
-import { HA_FILES, JOB_FILES } from "../remove/references.ts";
+import { BACKUP_AND_STORAGE_FILES, HA_FILES, JOB_FILES } from "../remove/references.ts";
 import { rememberJobs, reviewProtection } from "../remove/remember-jobs.ts";
 import { type Parting, planStartUnitRemoval } from "../shared-steps.ts";
 import { readRootKey } from "../steps/authorize.ts";
@@ -140,10 +140,10 @@ async function planForgetting(
   const gone = new Set(guests);
   const remaining = staying.map(({ name }) => name);
   const parting: Parting = { node, gone, homes: new Map(), outOfHa: gone, remaining };
-  const [ha, replicated, jobs, rights, haNote, knownBy, ownKey, network] = await Promise.all([
+  const [ha, replicated, others, rights, haNote, knownBy, ownKey, network] = await Promise.all([
     namedEntries(contact.host, HA_FILES, parting),
     replicationJobs(contact.host, parting),
-    namedEntries(contact.host, JOB_FILES, parting),
+    namedEntries(contact.host, BACKUP_AND_STORAGE_FILES, parting),
     forgetRights(contact.host, parting),
     contact.host.text(HA_NOTE),
     whoKnows(node, reached),
@@ -151,8 +151,6 @@ async function planForgetting(
     planTableRemoval(contact.host, parting),
   ]);
   const replicas = await rememberJobs(contact.host, parting);
-  // Replication has a step of its own.
-  const others = jobs.filter((entry) => !entry.startsWith("replication"));
   const on = (step: Step): Step => ({
     ...step,
     title: `on ${contact.host.name}: ${step.title}`,

@@ -140,9 +140,9 @@ export function listen({
     const lines = (rest + more).split("\n").map((line) => line.slice(0, LONGEST_LINE));
     rest = lines.pop() ?? "";
     for (const line of lines) {
-      const now = /^ {2}\S.*? \.\. {3}(\S.*)$/.exec(line)?.[1];
+      const message = /^ {2}\S.*? \.\. {3}(\S.*)$/.exec(line)?.[1];
       const noted = /^ {6}(\S.*)$/.exec(line)?.[1];
-      if (now !== undefined) onProgress(now.replace(/ \(usually [^)]*\)?$/, ""));
+      if (message !== undefined) onProgress(message.replace(/ \(usually [^)]*\)?$/, ""));
       if (noted !== undefined && /^https?:\/\/[!-~]{1,1000}$/.test(noted)) {
         visit(note.join(" ").replace(/:$/, ""), noted);
         note = [];

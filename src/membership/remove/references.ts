@@ -30,10 +30,14 @@ export const HA_FILES: readonly ConfigFile[] = [
   { path: "/etc/pve/ha/groups.cfg", what: "HA group", edit: haGroup },
 ];
 
-export const JOB_FILES: readonly ConfigFile[] = [
-  ...[ZFS_JOBS_FILE, THIN_JOBS_FILE].map((path) => ({ path, what: "replication job", edit: replicationJob })),
+export const BACKUP_AND_STORAGE_FILES: readonly ConfigFile[] = [
   { path: "/etc/pve/jobs.cfg", what: "backup job", edit: backupJob },
   { path: "/etc/pve/storage.cfg", what: "storage", edit: storage },
+];
+
+export const JOB_FILES: readonly ConfigFile[] = [
+  ...[ZFS_JOBS_FILE, THIN_JOBS_FILE].map((path) => ({ path, what: "replication job", edit: replicationJob })),
+  ...BACKUP_AND_STORAGE_FILES,
 ];
 
 /** Returns the same text if it does not refer to the node. */

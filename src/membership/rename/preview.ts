@@ -48,8 +48,8 @@ export function underPresentName(error: unknown, rename: Rename | undefined): un
   if (error.code !== "E_COMMAND_FAILED" && error.code !== "E_COMMAND_TIMEOUT") return error;
   const { from, to } = rename;
   // The present name is often that of the other host as well.
-  const reword = (text: string) =>
-    text
+  const reword = (sentence: string) =>
+    sentence
       .replace(/(?<=\bnodes\/)[\w-]+/g, (name) => (name === to ? from : name))
       .replace(/(?<=\bon )[\w-]+/g, (name) => (name === to ? "this host" : name));
   const { code, message, likely, fix } = error;

@@ -163,7 +163,7 @@ async function planMembership(
   const title = `Plan for ${own.node.name}${decision.kind === "create" ? ` (creates the cluster: ${decision.why})` : ""}`;
   if (steps.length === 0) return { title, steps, losses: [] };
   // An existing node has the cluster's storages, which were checked when the cluster was formed.
-  const isRenamed = decision.kind !== "already member" && steps.some(({ name }) => name === "hosts file");
+  const isRenamed = decision.kind !== "already member" && steps.some(({ code }) => code === "hosts-file");
   const members = joins?.cluster.members ?? [];
   const member = joinShell(decision, known);
   const named = [

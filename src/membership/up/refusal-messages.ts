@@ -184,7 +184,7 @@ function unknown(peers: readonly Peer[]): UserError {
   const names = peers.map(({ name }) => name).join(", ");
   const tried = peers.flatMap(({ address, verdict }) =>
     verdict.kind === "unknown"
-      ? verdict.tried.map((message) => message.replace(`root@${address}: `, "").replace(/\.$/, ""))
+      ? verdict.tried.map((stderr) => stderr.replace(`root@${address}: `, "").replace(/\.$/, ""))
       : ["neither the root SSH key nor a password was accepted"],
   );
   const isSilent = peers.every(({ verdict }) => verdict.kind === "unknown");

@@ -23,8 +23,8 @@ export function age(time: number, now: number): string {
 }
 
 /** Begins a text with a capital, unless it may begin with a name, such as "pve" or "rootfs". */
-export function sentence(text: string): string {
-  return text.replace(FIRST_WORDS, (word) => capitalized(word));
+export function sentence(what: string): string {
+  return what.replace(FIRST_WORDS, (word) => capitalized(word));
 }
 
 const FIRST_WORDS = /^(?:a|an|the|no|its?|guests?|copy|replication|reachable|stays) /;

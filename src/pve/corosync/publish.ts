@@ -41,8 +41,8 @@ export function openCorosyncConfig(node: Host): CorosyncConfig {
         if (outcome.kind === "changed") throw changed();
         if (outcome.kind !== "failed") return;
         // Without quorum even the lock cannot be taken, so nothing has been changed.
-        if (!outcome.reason.endsWith("Permission denied")) throw notReplaced(outcome.reason);
-        throw writeFailed(`mkdir ${lockPath(MASTER_CONF)}`, outcome.reason);
+        if (!outcome.likely.endsWith("Permission denied")) throw notReplaced(outcome.likely);
+        throw writeFailed(`mkdir ${lockPath(MASTER_CONF)}`, outcome.likely);
       }),
   };
 }

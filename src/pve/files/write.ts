@@ -35,8 +35,8 @@ export async function updatePveFile(
     if (is === was) return false;
     const outcome = await swapPveFile(writer, path, was, is);
     if (outcome.kind === "done") return true;
-    if (outcome.kind === "failed") throw writeFailed(`writing ${path}`, outcome.reason);
-    reason = outcome.reason;
+    if (outcome.kind === "failed") throw writeFailed(`writing ${path}`, outcome.likely);
+    reason = outcome.likely;
     return undefined;
   });
   if (isChanged === undefined) throw writeFailed(`writing ${path}`, reason);
@@ -60,7 +60,7 @@ const STALE_LOCK_MS = 140_000;
 /** "changed" means that the file no longer has the expected text, and "locked" that another program kept its lock. */
 interface PveFailure {
   readonly kind: "changed" | "locked" | "failed";
-  readonly reason: string;
+  readonly likely: string;
 }
 
 type SwapOutcome = { readonly kind: "done" } | PveFailure;
@@ -100,7 +100,7 @@ export async function movePveFile(
   }
   const change = { path: belowRoot(to), from: belowRoot(from), was: rawText(was), is: rawText(is) };
   const [failure] = await changePve(writer, [[change]], { timeoutMs: 70_000 });
-  if (failure) throw writeFailed(`moving ${from}`, failure.reason);
+  if (failure) throw writeFailed(`moving ${from}`, failure.likely);
 }
 
 /** Deletes files without reading or locking them. A missing one is no error. Throws E_PVE_WRITE by default. */
@@ -127,7 +127,7 @@ export async function untilUnlocked(writer: Writer, path: string): Promise<boole
   return waitFor(STALE_LOCK_MS, 500, async () => {
     const text = await writer.text(path);
     const outcome = await swapPveFile(writer, path, text, text);
-    if (outcome.kind === "failed") throw writeFailed(`waiting for ${lockPath(path)}`, outcome.reason);
+    if (outcome.kind === "failed") throw writeFailed(`waiting for ${lockPath(path)}`, outcome.likely);
     return outcome.kind !== "locked";
   });
 }
@@ -185,9 +185,9 @@ export async function changePve(
 /** change-pve.pl prints a path, followed by a code or by the system's message. */
 function failureIn(line: string): PveFailure {
   const [, path, code] = unix(/^(.*): (CHANGED|LOCKED)$/).exec(line) ?? [];
-  if (code === "CHANGED") return { kind: "changed", reason: `${path}: it was changed meanwhile` };
-  if (code === "LOCKED") return { kind: "locked", reason: `${path}: another program is changing it` };
-  return { kind: "failed", reason: line };
+  if (code === "CHANGED") return { kind: "changed", likely: `${path}: it was changed meanwhile` };
+  if (code === "LOCKED") return { kind: "locked", likely: `${path}: another program is changing it` };
+  return { kind: "failed", likely: line };
 }
 
 /** The name of a file's lock, as Proxmox's tools and the other nodes take it, or "-" for none. */

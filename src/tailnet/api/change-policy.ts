@@ -46,10 +46,10 @@ export async function applyPolicy(
   for (let attempt = 1; attempt <= 3; attempt++) {
     const stored = await plane.policy();
     assertUtf8(stored);
-    const { text, added } = await editFor(plane, stored.text, options, dialog);
+    const { text, added, shown } = await editFor(plane, stored.text, options, dialog);
     if (text === stored.text) return { kind: "nothing to do", added };
     await assertNotManagedElsewhere(plane, stored.text);
-    dialog.diff(stored.text, text, added);
+    dialog.diff(stored.text, text, shown);
     await explainGuestRules(plane, stored.text, options.features, options.mayOpenLans === true, dialog);
     noteWarnings(await plane.validatePolicy(text), dialog);
     if (options.dryRun) return { kind: "dry run", added };

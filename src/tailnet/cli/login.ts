@@ -20,9 +20,9 @@ export type WaitingFor = "login" | "approval" | "control server";
 export function readLoginAnswer(exitCode: number | null, stderr: string): LoginAnswer {
   const message = stderr.trim();
   if (exitCode === 0) return { kind: "ok" };
-  if (unix(/requested tags \[.*\] are invalid or not permitted/).test(message))
+  if (unix(/requested tags \[.*\] are invalid or not permitted/).test(stderr))
     return { kind: "tags refused", message };
-  if (/invalid (?:pre)?auth ?key|invalid key|authkey (?:expired|already used)/i.test(message)) {
+  if (/invalid (?:pre)?auth ?key|invalid key|authkey (?:expired|already used)/i.test(stderr)) {
     return { kind: "key refused", message };
   }
   return { kind: "failed", message };

@@ -1,7 +1,7 @@
 import { createScanner } from "jsonc-parser";
 import { UserError } from "../../errors.ts";
 import { counted } from "../../format.ts";
-import { type Features, formatNeed, needsOf } from "./needs.ts";
+import { type Features, formatNeed, type Need, needsOf } from "./needs.ts";
 import { type Approver, type Entry, entryLines, partsFor, rulesFor, type Style, testsFor } from "./print.ts";
 import { readPolicy } from "./read-policy.ts";
 import { isApproved, reportOn, unapprovedSubnets } from "./report.ts";
@@ -32,19 +32,28 @@ export interface EditOptions {
 interface PolicyEdit {
   /** The complete new text. It equals the old one if nothing is missing. */
   readonly text: string;
-  /** A description of each addition. */
-  readonly added: readonly string[];
+  /** Each need that a new rule meets, and a description of each other addition. */
+  readonly added: readonly (Need | string)[];
 }
 
 /**
  * Adds what a cluster needs to a policy, and leaves every other byte as it is. Throws E_POLICY_SYNTAX for text that
  * does not parse, E_POLICY_REFUSED when a section has the wrong form.
  */
-export function editPolicy(text: string, options: EditOptions): PolicyEdit {
+export function editPolicy(text: string, options: EditOptions) {
   const rules = addRules(text, options);
   const owners = addSelfOwnership(rules.text, options);
   const tests = options.tests ? addTests(owners.text, options) : { text: owners.text, added: [] };
-  return { text: tests.text, added: [...rules.added, ...owners.added, ...tests.added] };
+  const all = [...rules.added, ...owners.added, ...tests.added];
+  // `added` is for --json, where the nodes are called "members".
+  return { text: tests.text, added: describe(all, "members"), shown: describe(all, "nodes") };
+}
+
+function describe(additions: PolicyEdit["added"], nodes: string): string[] {
+  const name = (side: string) => (side === "members" ? nodes : side);
+  return additions.map((one) =>
+    typeof one === "string" ? one : `${name(one.from)} -> ${one.subnet ?? name(one.to)}: ${formatNeed(one)}`,
+  );
 }
 
 /**
@@ -103,7 +112,7 @@ function addRules(text: string, { features, dialect, style: asked, hasGrants }: 
     added: [
       ...owners.map(([tag]) => `owner of ${tag}`),
       ...(policy.hasRules ? [] : ["a rule that allows everything, as this policy without rules did"]),
-      ...unmet.map((need) => `${need.from} -> ${need.subnet ?? need.to}: ${formatNeed(need)}`),
+      ...unmet,
       ...approvers.map(
         ({ section, name }) =>
           `${section === "routes" ? "routes in " : ""}${name} approved for ${features.tag}`,

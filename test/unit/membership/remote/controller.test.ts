@@ -1,7 +1,7 @@
 import { describe, expect, test } from "bun:test";
 import { mkdtemp, readFile, rm, writeFile } from "node:fs/promises";
 import { join } from "node:path";
-import { makeScreen } from "../../../../src/cli/screen.ts";
+import { makeScreen, NOWHERE } from "../../../../src/cli/screen.ts";
 import { formatFlags } from "../../../../src/cli/up-flags.ts";
 import { run } from "../../../../src/host/run.ts";
 import { planFor } from "../../../../src/membership/remote/hosts.ts";
@@ -106,6 +106,20 @@ test("progress messages and URLs are parsed from output that arrives in pieces",
     "An administrator of the tailnet has to approve this host (within 10 min) -> https://login.example.com/a/1",
     "join: waiting for quorum",
   ]);
+});
+
+test("what the screen of another host prints is understood", () => {
+  const heard: string[] = [];
+  const write = listen({
+    onProgress: (message) => heard.push(message),
+    visit: (message, url) => heard.push(`${message} -> ${url}`),
+  });
+  const screen = makeScreen(NOWHERE, { write });
+  const step = screen.step("1 of 2", "log in", "usually 5 s");
+  step.update("waiting");
+  screen.visit("Approve this host", "https://login.example.com/a/1");
+  step.ok("done");
+  expect(heard).toEqual(["log in", "log in: waiting", "Approve this host -> https://login.example.com/a/1"]);
 });
 
 test("an overlong URL is ignored and does not crash the parser", () => {

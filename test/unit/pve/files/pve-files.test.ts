@@ -60,7 +60,7 @@ test("what somebody changed meanwhile stays, and nothing follows it", async () =
   const other = { path: "storage.cfg", was: "as it was read", is: "nfs: nas\n" };
   const next = { path: "jobs.cfg", was: undefined, is: "vzdump: x\n" };
   expect(await changePve(host, [[other], [next]], { root })).toEqual([
-    { kind: "changed", reason: "storage.cfg: it was changed meanwhile" },
+    { kind: "changed", likely: "storage.cfg: it was changed meanwhile" },
   ]);
   expect(await isThere("jobs.cfg")).toBe(false);
   expect(await changePve(host, [[other], [next]], { root, goesOn: true })).toHaveLength(1);
@@ -71,7 +71,7 @@ test("a file is moved with its new text, or not at all", async () => {
   const [from, path] = ["nodes/pve1/qemu-server/100.conf", "nodes/pve2/qemu-server/100.conf"];
   const move = (was: string) => changePve(host, [[{ from, path, was, is: "name: new\n" }]], { root });
   expect(await move("name: outdated\n")).toEqual([
-    { kind: "changed", reason: `${path}: it was changed meanwhile` },
+    { kind: "changed", likely: `${path}: it was changed meanwhile` },
   ]);
   expect([await text(from), await isThere(path)]).toEqual(["name: web\n", false]);
   expect(await move("name: web\n")).toEqual([]);

@@ -119,7 +119,7 @@ describe("editing a policy", () => {
         );
         expect(["works", "too open"]).toContain(verdict(text));
         expect(keepsAll(parsed(old), parsed(text))).toBe(true);
-        expect(editPolicy(text, { ...OPTIONS, tests })).toEqual({ text, added: [] });
+        expect(editPolicy(text, { ...OPTIONS, tests })).toEqual({ text, added: [], shown: [] });
       }),
       { numRuns: 400 },
     );

@@ -54,7 +54,7 @@ describe("the rules for guests", () => {
         const report = reportOn(read(text), WITH_GUESTS);
         expect(report).toMatchObject({ unapprovedSubnets: [], serviceApproved: true });
         expect(report.needs.filter(({ answer }) => answer !== "yes")).toEqual([]);
-        expect(edit(text)).toEqual({ text, added: [] });
+        expect(edit(text)).toEqual({ text, added: [], shown: [] });
       }),
       { numRuns: 60 },
     );
