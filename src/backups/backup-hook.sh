@@ -5,13 +5,11 @@ case $1 in backup-start | backup-end | backup-abort) ;; *) exit 0 ;; esac
 # vzdump clears the environment.
 export PATH=/usr/sbin:/usr/bin:/sbin:/bin HOME=/root
 
-# tailmox protects the owner's archives while vzdump prunes. Proxmox's own marks are empty.
+# tailmox protects the archives that must stay while vzdump prunes. Proxmox's own marks are empty.
 for mark in "@ARCHIVES@"/vzdump-*.protected; do
   if [ -s "$mark" ] && read -r word <"$mark" && [ "$word" = tailmox ]; then rm -f -- "$mark"; fi
 done
 [ "$1" = backup-start ] || exit 0
-# This goes into the archive's log, by which tailmox knows its own archives.
-echo "This is a nightly backup of tailmox."
 
 # Proxmox never deletes what a power failure has left of a backup. Only one backup runs on a node at a time.
 own=${TARGET##*/}
@@ -23,4 +21,4 @@ for left in /var/tmp/vzdumptmp*_"$3"; do
   [ "$left" = "/var/tmp/vzdumptmp${PPID}_$3" ] || rm -rf --one-file-system -- "$left"
 done
 
-exec @PROGRAM@ copy --before-backup "$3-$2"
+exec @PROGRAM@ copy --before-backup "$3-$2-$own"

@@ -5,15 +5,13 @@ import type { Cluster } from "../cluster/cluster.ts";
 import { UserError } from "../errors.ts";
 import { size } from "../format.ts";
 import type { Host, Reader } from "../host/host.ts";
-import { routinely } from "../host/unattended.ts";
-import { PROXMOX_MS } from "../pve/ask.ts";
 import { isThere } from "../pve/backups.ts";
-import { ARCHIVES_PATH, COPIES_PATH, COPIES_STORAGE } from "../state/records/backup-copies.ts";
+import { ARCHIVES_PATH, COPIES_PATH } from "../state/records/backup-copies.ts";
 import { type ArchiveRoom, leastOf, readArchiveRoom } from "../storage/archives/space.ts";
-import { changeStorage } from "../storage-tools/command.ts";
 import { type Archive, listArchives, totalBytes } from "../storage-tools/rsync/archives.ts";
 import { makeIntake } from "../versions/intake.ts";
 import { readCopies } from "./promises.ts";
+import { deleteArchive, olderAmong } from "./retention.ts";
 
 /** The directory appears only when Proxmox first uses the storage. */
 export async function readRoom(cluster: Cluster, node: Reader, path = COPIES_PATH): Promise<ArchiveRoom> {
@@ -22,8 +20,8 @@ export async function readRoom(cluster: Cluster, node: Reader, path = COPIES_PAT
 }
 
 /**
- * The archives of the node's own guests give way once their copy is at the other site, and after them the restore points
- * in the same pool. A copy from another site never does. Throws E_COPY_ROOM.
+ * Older archives give way, then those of the node's own guests whose copy is at the other site, and then the restore points
+ * in the same pool. A guest's newest copy from another site never does. Throws E_COPY_ROOM.
  */
 export async function claimRoom(
   cluster: Cluster,
@@ -34,10 +32,14 @@ export async function claimRoom(
   let room = await readRoom(cluster, node, path);
   if (bytes <= leastOf(room)) return;
   const isBesideArchives = room.source === (await readRoom(cluster, node)).source;
-  const spare = isBesideArchives ? await copiedFrom(cluster, node) : [];
+  const spare = isBesideArchives ? await spareOn(cluster, node) : [];
   // Nothing is deleted for an archive that would not fit even then.
   for (const archive of bytes <= room.bytes + totalBytes(spare) ? spare : []) {
-    await deleteArchive(node, archive, "its copy is at the other site, and a newer backup needs the space");
+    await deleteArchive(
+      node,
+      archive,
+      "it or a later one is kept elsewhere, and a newer backup needs the space",
+    );
     room = await readRoom(cluster, node, path);
     if (bytes <= leastOf(room)) return;
   }
@@ -55,18 +57,14 @@ export async function claimRoom(
   await makeIntake(cluster, { node: node.name, purpose: "backup", needs }, { what: "a backup" });
 }
 
-/** The largest comes first. */
-async function copiedFrom(cluster: Cluster, node: Reader): Promise<Archive[]> {
+/** In the order in which they give way: the older ones, and then the largest of those that have been copied. */
+async function spareOn(cluster: Cluster, node: Reader): Promise<Archive[]> {
   const copied = (await readCopies(cluster)).flatMap(
     ({ from, last }) => (from === node.name && last?.archive) || [],
   );
-  return (await listArchives(node, ARCHIVES_PATH))
+  const archives = await listArchives(node, ARCHIVES_PATH);
+  const own = archives
     .filter(({ name, isProtected, isOwners }) => copied.includes(name) && !isProtected && !isOwners)
     .sort((a, b) => b.bytes - a.bytes);
-}
-
-/** Proxmox also deletes its log and its notes. */
-export function deleteArchive(node: Host, { name }: Archive, why: string): Promise<void> {
-  const argv = ["pvesm", "free", `${COPIES_STORAGE}:backup/${name}`] as const;
-  return routinely(why, () => changeStorage(node, argv, { timeoutMs: PROXMOX_MS }));
+  return [...new Set([...olderAmong(archives).sort((a, b) => a.timeMs - b.timeMs), ...own])];
 }

@@ -6,7 +6,8 @@ import { size } from "../format.ts";
 import { clock } from "../host/clock.ts";
 import type { Host } from "../host/host.ts";
 import { routinely } from "../host/unattended.ts";
-import { ARCHIVES_PATH, INCOMING_PATH } from "../state/records/backup-copies.ts";
+import { haveSameMarks, marksOf } from "../pve/guests/identity.ts";
+import { ARCHIVES_PATH, type BackupCopy, INCOMING_PATH } from "../state/records/backup-copies.ts";
 import { readUplinks } from "../state/records/bandwidth.ts";
 import { REPLICATE_RATE } from "../state/settings/keys.ts";
 import { readSettings, type Settings } from "../state/settings/settings.ts";
@@ -15,63 +16,80 @@ import { withAdmission } from "../storage/admission/admission.ts";
 import { ASSUMED_MBIT } from "../storage/admission/decide.ts";
 import { needsRate } from "../storage/admission/link.ts";
 import { leastOf } from "../storage/archives/space.ts";
-import { type Archive, listArchives } from "../storage-tools/rsync/archives.ts";
+import { type Archive, type Label, listArchives } from "../storage-tools/rsync/archives.ts";
 import { assertIntact, copyArchive, discardCopy, isBasisFor } from "../storage-tools/rsync/rsync.ts";
-import { claimRoom, deleteArchive, readRoom } from "./claim-space.ts";
+import { claimRoom, readRoom } from "./claim-space.ts";
+import { adoptArchives, isOfGuest, labelAsNewest, readMarks, stayOf } from "./labels.ts";
 import { isAtHome, updateCopy } from "./promises.ts";
+import { deleteArchive, surplusAmong } from "./retention.ts";
 import type { Waiting } from "./waiting.ts";
 
 /** Returns false if `mustStop` has ended it. Throws E_COPY_ROOM, E_COPY_FAILED or E_MEMBER_UNREACHED. */
 export async function sendArchive(
   cluster: Cluster,
-  { copy, archive }: Waiting,
+  waiting: Waiting,
   to: Host,
   mustStop: () => Promise<boolean>,
 ): Promise<boolean> {
+  const { guest, copy, archive, isEarlier } = waiting;
   const isThere = (all: readonly Archive[]) =>
     all.some(({ name, bytes }) => name === archive.name && bytes === archive.bytes);
-  let there = await listArchives(to, ARCHIVES_PATH);
-  // After a failback, the other node has its own backups of the guest, which are newer than the last one from before.
-  const isOutdated =
-    !copy.last && there.some(({ guest, stamp }) => guest === copy.guest && stamp > archive.stamp);
+  const marks = archive.label?.marks ?? (await readMarks(cluster.here, copy.storage, archive));
+  const before = await adoptArchives(to, guest.id);
+  const mayBeOutdated =
+    isEarlier && copy.sending !== archive.name && before.some((one) => isOfGuest(one, guest));
+  const isAnothers = !haveSameMarks(marks, marksOf(guest));
+  if (isAnothers || (mayBeOutdated && !isThere(before))) {
+    const why = isAnothers ? "it is of another guest" : `${to.name} may have a newer one`;
+    console.log(`${archive.name} is not copied, because ${why}.`);
+    await updateCopy(cluster, copy, (stored) => ({ ...afterSuccess(stored), passedOver: archive.name }));
+    return true;
+  }
   let sentBytes: number | undefined = 0;
-  if (!isThere(there) && !isOutdated) {
-    sentBytes = await transfer(cluster, { copy, archive }, to, there, mustStop);
+  if (!isThere(before)) {
+    const label = { marks, timeMs: archive.timeMs, stay: archive.label?.stay ?? stayOf(copy) };
+    sentBytes = await transfer(cluster, waiting, to, label, mustStop);
     if (sentBytes === undefined) return false;
-    there = await listArchives(to, ARCHIVES_PATH);
-    if (!isThere(there)) {
-      throw new UserError("E_COPY_FAILED", `${to.name} does not list the copy of ${archive.name}`, {
-        likely: "it was deleted just now",
-        fix: `on ${to.name}: ls -l ${ARCHIVES_PATH}`,
-      });
-    }
     console.log(
       `Copied ${archive.name} to ${to.name}, and sent ${size(sentBytes)} for its ${size(archive.bytes)}.`,
     );
   }
-  for (const old of there.filter(
-    (one) => one.guest === copy.guest && one.stamp < archive.stamp && !one.isProtected && !one.isOwners,
-  ))
+  const there = await listArchives(to, ARCHIVES_PATH);
+  if (!isThere(there)) {
+    throw new UserError("E_COPY_FAILED", `${to.name} does not list the copy of ${archive.name}`, {
+      likely: "it was deleted just now",
+      fix: `on ${to.name}: ls -l ${ARCHIVES_PATH}`,
+    });
+  }
+  for (const old of surplusAmong(there).filter((one) => isOfGuest(one, guest) && one.name !== archive.name))
     await deleteArchive(to, old, "a newer backup of the guest has arrived");
-  const last = { archive: archive.name, bytes: archive.bytes, sentBytes, atMs: clock.now() };
+  const { name, bytes, serial } = archive;
+  const last = { archive: name, bytes, sentBytes, atMs: clock.now(), serial };
   await updateCopy(cluster, copy, (stored) => ({
-    ...{ to: to.name, last, sending: undefined },
-    ...(!isAtHome(stored) && { obstacle: undefined }),
+    ...afterSuccess(stored),
+    to: to.name,
+    last,
+    passedOver: undefined,
   }));
   return true;
 }
 
+function afterSuccess(stored: BackupCopy): Partial<BackupCopy> {
+  return { sending: undefined, ...(!isAtHome(stored) && { obstacle: undefined }) };
+}
+
 async function transfer(
   cluster: Cluster,
-  { copy, archive }: Waiting,
+  { guest, copy, archive }: Waiting,
   to: Host,
-  there: readonly Archive[],
+  label: Omit<Label, "serial">,
   mustStop: () => Promise<boolean>,
 ): Promise<number | undefined> {
   const { here: from } = cluster;
   const work = `${INCOMING_PATH}/${copy.guest}`;
   const discard = () => routinely("there is no room for it", () => discardCopy(to, work));
-  const previous = there.filter(({ guest }) => guest === copy.guest).at(-1);
+  const there = await listArchives(to, ARCHIVES_PATH);
+  const previous = there.findLast((one) => isOfGuest(one, guest) !== false);
   const basis = previous && isBasisFor(previous, archive) ? previous : undefined;
   // Each copy is replaced only by a complete one, so a further guest must leave room for that.
   const reserve = previous ? 0 : Math.max(archive.bytes, ...there.map(({ bytes }) => bytes));
@@ -85,7 +103,9 @@ async function transfer(
     });
   await ((await to.list(INCOMING_PATH)).includes(copy.guest) ? resume() : begin());
   const measured = copy.sending !== archive.name && { unpackedBytes: await assertIntact(from, archive) };
-  await updateCopy(cluster, copy, () => ({ to: to.name, sending: archive.name, ...measured }));
+  const moved = to.name !== copy.to && { to: to.name, last: undefined };
+  await updateCopy(cluster, copy, () => ({ sending: archive.name, ...moved, ...measured }));
+  await labelAsNewest(to, archive.name, label);
 
   const isShort = async () => leastOf(await readRoom(cluster, to)) < 0;
   const watch = async () => {

@@ -2,18 +2,25 @@
 
 import type { Cluster } from "../cluster/cluster.ts";
 import { obstacleOf, reasonOf, UserError } from "../errors.ts";
+import { clock } from "../host/clock.ts";
 import type { Host, Reader } from "../host/host.ts";
 import { unix } from "../host/unix-text.ts";
 import type { GuestSetup } from "../pve/guests/guest.ts";
-import { ARCHIVES_PATH, COPIES_PATH } from "../state/records/backup-copies.ts";
+import { marksOf } from "../pve/guests/identity.ts";
+import { type BackupCopy, COPIES_PATH } from "../state/records/backup-copies.ts";
 import { readDataBytes } from "../storage/archives/space.ts";
-import { listArchives } from "../storage-tools/rsync/archives.ts";
+import { type Archive, parseArchiveName } from "../storage-tools/rsync/archives.ts";
 import { claimRoom, readRoom } from "./claim-space.ts";
-import { isAtHome, planBackups, recordObstacle, updateCopy } from "./promises.ts";
+import { adoptArchives, isOfGuest, labelAsNewest, stayOf } from "./labels.ts";
+import { editCopies, isAtHome, isSamePromise, planBackups, recordObstacle, updateCopy } from "./promises.ts";
+import { deleteArchive, surplusAmong } from "./retention.ts";
 
-/** `task` is the VMID and the mode that vzdump has chosen, as in "100-suspend". A guest that is off has the mode "stop". */
+/**
+ * `task` is the VMID, the mode that vzdump has chosen, and the archive's name, as in "100-suspend-vzdump-lxc-100-...". A
+ * guest that is off has the mode "stop".
+ */
 export async function admitBackup(cluster: Cluster, task = ""): Promise<void> {
-  const [id, mode] = task.split("-");
+  const [id, mode, ...name] = task.split("-");
   const node = await cluster.ownName();
   const { guest, plan, copy } = (await planBackups(cluster, node)).find((one) => one.guest.id === id) ?? {};
   // The list of guests in a job may be a few minutes old, in which a tag or a container's features may have changed.
@@ -28,9 +35,13 @@ export async function admitBackup(cluster: Cluster, task = ""): Promise<void> {
       fix: "back it up with a job of your own",
     });
   }
+  // The label names the promise, which the timer has yet to record if the guest has just arrived.
+  await editCopies(cluster, (all) =>
+    all.some((one) => isSamePromise(one, copy)) ? all : [...all.filter((one) => one.guest !== id), copy],
+  );
   const error = await obstacleOf(async () => {
     await makeRoom(cluster, guest, mode === "suspend" && guest.tool === "pct");
-    await shieldOwnersArchives(cluster.here, guest.id);
+    await prepareArchives(cluster.here, guest, copy, name.join("-"));
   });
   if (!error) return updateCopy(cluster, copy, (stored) => (isAtHome(stored) ? { obstacle: undefined } : {}));
   const code = error.code === "E_COPY_ROOM" ? "no-room" : "failed";
@@ -38,12 +49,27 @@ export async function admitBackup(cluster: Cluster, task = ""): Promise<void> {
   throw error;
 }
 
-/** The job prunes every archive with the guest's VMID. backup-hook.sh removes these marks after the backup. */
-async function shieldOwnersArchives(here: Host, guest: string): Promise<void> {
-  const archives = await listArchives(here, ARCHIVES_PATH);
-  for (const { path } of archives.filter((one) => one.guest === guest && one.isOwners && !one.isProtected)) {
+/**
+ * Labels the archive that vzdump is about to write. The job then prunes by VMID and by the time in the names, so all
+ * archives but the surplus ones are protected. backup-hook.sh removes these marks after the backup.
+ */
+async function prepareArchives(here: Host, guest: GuestSetup, copy: BackupCopy, name: string): Promise<void> {
+  const archives = await adoptArchives(here, guest.id);
+  const next = parseArchiveName(name);
+  let surplus: Archive[] = [];
+  if (next) {
+    const made = { marks: marksOf(guest), timeMs: clock.now(), stay: stayOf(copy) };
+    const label = await labelAsNewest(here, name, made, copy.last?.serial);
+    const planned = { ...next, ...label, label, path: "", bytes: 0, isProtected: false, isOwners: false };
+    surplus = surplusAmong([...archives, planned]).filter((one) => isOfGuest(one, guest));
+  }
+  for (const archive of archives.filter(({ isProtected }) => !isProtected)) {
+    const { path, stamp } = archive;
     const change = { what: `protect ${path} during a backup`, undo: `rm ${path}.protected` };
-    await here.change(change, (writer) => writer.write(`${path}.protected`, "tailmox\n", 0o644));
+    if (!surplus.includes(archive))
+      await here.change(change, (writer) => writer.write(`${path}.protected`, "tailmox\n", 0o644));
+    // vzdump would delete the new archive instead.
+    else if (stamp >= (next?.stamp ?? "")) await deleteArchive(here, archive, "the guest has newer backups");
   }
 }
 

@@ -5,7 +5,8 @@
  * 2. It makes tailmox's backup jobs list the recorded guests of all nodes. Proxmox runs those jobs, and asks hook.ts
  *    before each guest whether there is room.
  * 3. If an archive has not been copied yet, it starts src/services/backup-copies.ts, which sends it (copy.ts).
- * 4. It reports what stands in the way (problems.ts).
+ * 4. It deletes the older archives for which it has no room (retention.ts). labels.ts says whose an archive is.
+ * 5. It reports what stands in the way (problems.ts).
  */
 
 import type { Cluster } from "../cluster/cluster.ts";
@@ -42,8 +43,9 @@ import { lacksArchiveVolume } from "../storage/thin/archive-volume.ts";
 import hookScript from "./backup-hook.sh" with { type: "text" };
 import { previewCopies } from "./preview.ts";
 import { lockProblems, problemsOf } from "./problems.ts";
-import { editCopies, isAtHome, planBackups, readCopies } from "./promises.ts";
-import { findWaiting, type Waiting } from "./waiting.ts";
+import { editCopies, isAtHome, isSamePromise, planBackups, readCopies } from "./promises.ts";
+import { upkeepSteps } from "./retention.ts";
+import { findWaiting, onlineTargets, type Waiting } from "./waiting.ts";
 
 const UNIT: ScheduledUnit = {
   unit: COPIES_UNIT,
@@ -86,16 +88,20 @@ export const backupCopiesPart: Part = {
     steps.push(...(await jobSteps(cluster, inJobs)), ...(await discardSteps(here, receivedBy(node, wanted))));
     if (!isOn && hook !== undefined)
       steps.push({ title: "stop copying backups", do: (host) => endCopying(host) });
-    const { waiting, unreadable } = await findWaiting(cluster, node);
+    const { waiting, unreadable } = await findWaiting(cluster, node, planned);
     const isUsed = wanted.some(({ from, to }) => [from, to].includes(node));
     const problems = [
       ...problemsOf(node, planned, unreadable, isUsed && (await lacksArchiveVolume(here))),
       ...(await lockProblems(here, planned)),
     ];
+    const starts = steps.length > 0 ? [] : await startSteps(cluster, waiting);
+    const upkeep = isOn ? await upkeepSteps(cluster, receivedBy(node, wanted)) : [];
     // A copy that waits for the timer's next run is nothing for `doctor` to report.
-    return steps.length > 0
-      ? { steps, problems }
-      : { steps: await startSteps(cluster, waiting), problems, isBookkeeping: true };
+    return {
+      steps: [...steps, ...starts, ...upkeep],
+      problems,
+      ...(steps.length === 0 && { isBookkeeping: true }),
+    };
   },
 };
 
@@ -123,9 +129,9 @@ function recordStep(
   // The service may have recorded a copy since the plan.
   const merged = (all: readonly BackupCopy[]) =>
     own.map((wanted) => {
-      const { guest, from, sinceMs, storage, schedule, stops } = wanted;
-      const now = all.find((one) => one.guest === guest && one.from === from && one.sinceMs === sinceMs);
-      return { ...(now ?? wanted), storage, schedule, stops };
+      const { storage, schedule, stops, marks, outageMs } = wanted;
+      const now = all.find((one) => isSamePromise(one, wanted));
+      return { ...(now ?? wanted), storage, schedule, stops, marks, outageMs };
     });
   return {
     title: "record which guests get a backup at another site",
@@ -165,7 +171,7 @@ const START_TASK = "start the copies of backups";
 
 async function startSteps(cluster: Cluster, waiting: readonly Waiting[]): Promise<PartStep[]> {
   const reachable: Waiting[] = [];
-  for (const one of waiting) if (await cluster.isOnline(one.copy.to)) reachable.push(one);
+  for (const one of waiting) if ((await onlineTargets(cluster, one)).length > 0) reachable.push(one);
   if (reachable.length === 0) return [];
   // An attempt reads the whole archive, so one that has failed is not repeated at each run of the timer.
   const haveFailed = reachable.every(({ copy }) => copy.obstacle && !isAtHome(copy));

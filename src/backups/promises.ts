@@ -4,10 +4,12 @@ import type { Cluster } from "../cluster/cluster.ts";
 import { readClusterFacts } from "../cluster/guests/cluster-facts.ts";
 import { readRecords, unlessDamaged } from "../cluster/replicas/remembered.ts";
 import { clock } from "../host/clock.ts";
+import { usableState } from "../host/state-file.ts";
 import { covers } from "../placement/backup-gaps.ts";
 import { readPveFile } from "../pve/files/pve-files.ts";
 import { readBackupJobs } from "../pve/guests/backup-jobs.ts";
 import { configPath, type GuestSetup, readSetups } from "../pve/guests/guest.ts";
+import { haveSameMarks, marksOf } from "../pve/guests/identity.ts";
 import { type BackupFacts, type BackupPlan, offsiteNodes, planBackup } from "../replica-plan/backup.ts";
 import { awaitsReplica, isTestVm } from "../replication/auto/survey.ts";
 import { readAdjustments } from "../state/records/adjustments.ts";
@@ -17,6 +19,8 @@ import {
   COPIES_STORAGE,
   type CopyObstacle,
 } from "../state/records/backup-copies.ts";
+import { FAILOVERS_FILE, FAILOVERS_STATE } from "../state/records/failover-format.ts";
+import { type FailoverRecord, isRestorePoint } from "../state/records/failovers.ts";
 import { JOBS_CFG, scheduleOf } from "../storage/archives/jobs.ts";
 import { isClone } from "../versions/clone-config.ts";
 
@@ -50,15 +54,17 @@ export async function planBackups(
   { changed = (guest) => guest, replicatesAll = false }: Outlook = {},
 ): Promise<PlannedBackup[]> {
   const { here } = cluster;
-  const [config, clusterFacts, jobs, jobsText = "", stored, adjustments, records] = await Promise.all([
-    cluster.config(),
-    readClusterFacts(here),
-    readBackupJobs(here),
-    readPveFile(here, JOBS_CFG),
-    readCopies(cluster),
-    readAdjustments(here),
-    readRecords(here).catch(unlessDamaged),
-  ]);
+  const [config, clusterFacts, jobs, jobsText = "", stored, adjustments, records, failovers] =
+    await Promise.all([
+      cluster.config(),
+      readClusterFacts(here),
+      readBackupJobs(here),
+      readPveFile(here, JOBS_CFG),
+      readCopies(cluster),
+      readAdjustments(here),
+      readRecords(here).catch(unlessDamaged),
+      here.text(FAILOVERS_FILE).then((text) => usableState(FAILOVERS_STATE, text)?.records ?? []),
+    ]);
   const facts: BackupFacts = {
     cluster: clusterFacts,
     nodes: [...config.members.keys()],
@@ -85,12 +91,24 @@ export async function planBackups(
       plan.step === "copy"
         ? { storage: plan.storage, schedule: plan.job.options.get("schedule") ?? "", stops }
         : { storage: COPIES_STORAGE, schedule: scheduleOf(jobsText, stops), stops };
+    const [marks, outageMs] = [marksOf(guest), lastOutageMs(failovers, guest)];
     const known = stored.find(
-      (one) => one.guest === guest.id && one.from === guest.home && targets.includes(one.to),
+      (one) =>
+        one.guest === guest.id &&
+        one.from === guest.home &&
+        targets.includes(one.to) &&
+        haveSameMarks(one.marks ?? marks, marks) &&
+        outageMs <= (one.outageMs ?? outageMs),
     );
     const fresh = { guest: guest.id, from: guest.home, to, sinceMs: facts.nowMs };
-    return { guest, plan, targets, copy: { ...(known ?? fresh), ...source } };
+    return { guest, plan, targets, copy: { ...(known ?? fresh), ...source, marks, outageMs } };
   });
+}
+
+/** When a failover or its undo has last discarded the guest's instance on its present node. */
+function lastOutageMs(records: readonly FailoverRecord[], { id, home }: GuestSetup): number {
+  const own = records.filter((one) => one.guest === id && one.fromNode === home && !isRestorePoint(one));
+  return Math.max(0, ...own.map(({ takenMs }) => takenMs));
 }
 
 /** Does not write if nothing changes. */
@@ -103,7 +121,7 @@ export function editCopies(cluster: Cluster, edit: (copies: BackupCopy[]) => Bac
 }
 
 export function isSamePromise(one: BackupCopy, other: BackupCopy): boolean {
-  return one.guest === other.guest && one.from === other.from;
+  return one.guest === other.guest && one.from === other.from && one.sinceMs === other.sinceMs;
 }
 
 /** Changes one entry, unless its promise has ended meanwhile. */

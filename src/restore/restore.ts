@@ -22,7 +22,7 @@ import type { Naming } from "../versions/own-snapshots.ts";
 import { planSwitch } from "../versions/plan-switch.ts";
 import { parseTime } from "../versions/times.ts";
 import type { DiskVersion, Version, Versions } from "../versions/version.ts";
-import { planBeside, planMount, planUnmount } from "./beside.ts";
+import { assertAllowedVmid, assertFreeVmid, planBeside, planMount, planUnmount } from "./beside.ts";
 import { ALL_SCHEDULED, planDelete, planDeleteScheduled } from "./delete.ts";
 import { checkDiscarded, formatPresentState, formatReplicas, goBackSteps } from "./go-back.ts";
 import type { FileArchive } from "./keep-files.ts";
@@ -117,6 +117,12 @@ export async function restore(cluster: Cluster, options: RestoreOptions, ui: Ui)
   understood.push(...explainChoice(options.point ?? "", point));
   if (point.kind === "backup") {
     if (!findUnpacked(found, point)) {
+      // Unpacking can take hours, so a VMID that is taken is refused before it.
+      const id = as ?? (point.isOfDeleted ? guest : undefined);
+      if (id !== undefined && action === undefined) {
+        await assertFreeVmid(cluster, id, found, point.backup.nodes[0] ?? "");
+        if (id !== guest) await assertAllowedVmid(cluster, id);
+      }
       const unpacked = await apply(await planUnpack(cluster, point, found), () => ({
         outcome: "restored",
         guest,

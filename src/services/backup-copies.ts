@@ -1,13 +1,14 @@
 /** tailmox-backup-copies.service, which src/backups/part.ts describes and starts. */
 
 import { lacksRoom, sendArchive } from "../backups/copy.ts";
-import { isSamePromise, planBackups, readCopies, recordObstacle } from "../backups/promises.ts";
-import { findWaiting, type Waiting } from "../backups/waiting.ts";
+import { isSamePromise, readCopies, recordObstacle } from "../backups/promises.ts";
+import { findWaiting, onlineTargets, type Waiting } from "../backups/waiting.ts";
 import type { Cluster } from "../cluster/cluster.ts";
 import { obstacleOf, reasonOf } from "../errors.ts";
 import { clock } from "../host/clock.ts";
 import { hasCurrentFiles } from "../quorum/splits/current-files.ts";
 import { onlineNode } from "../quorum/splits/online.ts";
+import { planListing } from "../settings/parts/backup-listing.ts";
 
 /** A first copy can take days. After this long, it pauses whenever a smaller archive is waiting. */
 const TURN_MS = 60 * 60_000;
@@ -39,15 +40,14 @@ async function tryTargets(
   mustStop: () => Promise<boolean>,
 ): Promise<"ended" | "paused"> {
   const { copy, archive } = next;
-  const { targets = [] } =
-    (await planBackups(cluster, copy.from)).find(({ guest }) => guest.id === copy.guest) ?? {};
-  // Until its first copy has arrived, a guest goes to the first node that has room for it.
-  const others = copy.last ? [] : targets.filter((name) => name !== copy.to);
-  for (const name of [copy.to, ...others]) {
+  const targets = await onlineTargets(cluster, next);
+  for (const name of targets) {
     let isPaused = false;
     const error = await obstacleOf(async () => {
       const to = await onlineNode(cluster, name);
       isPaused = to !== undefined && !(await sendArchive(cluster, next, to, mustStop));
+      // Until then `status` does not know the copy. If this fails, that node's timer makes up for it.
+      if (to && !isPaused) await obstacleOf(async () => (await planListing(cluster, to, name))?.());
     });
     if (!error) return isPaused ? "paused" : "ended";
     console.log(`${archive.name} was not copied to ${name}: ${reasonOf(error)}`);
@@ -55,7 +55,8 @@ async function tryTargets(
     const isRecorded = (await readCopies(cluster)).some(({ last }) => last?.archive === archive.name);
     if (isRecorded || error.code === "E_MEMBER_UNREACHED") break;
     const code = lacksRoom(error) ? "no-room" : "failed";
-    if (name === copy.to) await recordObstacle(cluster, copy, { code, node: name, reason: reasonOf(error) });
+    if (name === targets[0])
+      await recordObstacle(cluster, copy, { code, node: name, reason: reasonOf(error) });
     if (code === "failed") break;
   }
   return "ended";

@@ -18,7 +18,7 @@ export interface Pool extends Capacity {
 export interface Holding {
   /**
    * - "transfer": an unfinished copy.
-   * - "point": a restore point.
+   * - "point": a restore point, or an archive that is not its guest's newest.
    * - "kept": the point from before an unusual change (churn.ts).
    * - "disputed": a kept point for whose sake the guest's syncs are waiting.
    * - "base": the snapshot on a guest's own node on which its next sync builds.
@@ -82,6 +82,9 @@ const RULES = {
   sync: { level: "sync", list: LIST_LIMITS.sync, displaces: [...POINTS, "kept"] },
   /** The archive of a guest without a replica, at either site, and vzdump's temporary files. */
   backup: { level: "sync", displaces: POINTS },
+  /** The upkeep of the archives that a guest has beside its newest one. They must not raise an alert. */
+  "older archives": { level: "alert", displaces: POINTS },
+  "archives beside guests": { level: "archives", displaces: POINTS },
   /** Ransomware in one guest must cost no guest its last clean version. Its own newest points are not clean. */
   "unusual sync": { level: "unusual", list: LIST_LIMITS.sync, displaces: ["spare"], replacesOwn: true },
   /** A snapshot that lets an older one go. */
@@ -121,7 +124,13 @@ export type Decision<T extends Holding> =
   /** Nothing is deleted for a claim that would not fit even then. `shortage` is what would still be missing. */
   | { readonly verdict: "wait"; readonly shortage: Shortage };
 
-const UPKEEP: readonly Purpose[] = ["history", "guests", "emergency"];
+const UPKEEP: readonly Purpose[] = [
+  "history",
+  "guests",
+  "emergency",
+  "older archives",
+  "archives beside guests",
+];
 
 export function decideSpace<T extends Holding>(
   pool: Pool,

@@ -5,6 +5,8 @@ import { SNAPSHOT_BYTES } from "../storage-tools/pool.ts";
 
 /** The used shares of a pool. */
 export const LIMITS = {
+  /** Where guests can use the same space, older archives give way. No other claim displaces them, so they go early. */
+  archives: 0.6,
   /** The owner is alerted if a pool is this full without its restore points. */
   alert: 0.8,
   /** Older restore points give way. */

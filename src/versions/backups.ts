@@ -1,7 +1,8 @@
 /** The archives on backup storages as versions. `tailmox restore` offers all of them, and a failover takes the newest. */
 
+import { basename } from "node:path/posix";
 import type { Cluster } from "../cluster/cluster.ts";
-import { reasonOf } from "../errors.ts";
+import { obstacleOf, reasonOf } from "../errors.ts";
 import { lastLines, timeStamp } from "../format.ts";
 import type { Reader } from "../host/host.ts";
 import { mapPerNode } from "../host/limit.ts";
@@ -20,13 +21,31 @@ import { extractConfig, listBackups } from "../pve/guests/backups.ts";
 import type { GuestConfig } from "../pve/guests/config.ts";
 import { parseGuestConfig } from "../pve/guests/config.ts";
 import type { GuestSetup } from "../pve/guests/guest.ts";
-import { isSameGuest } from "../pve/guests/identity.ts";
+import { haveSameMarks, isSameGuest, marksOf } from "../pve/guests/identity.ts";
 import { isShared } from "../pve/guests/storage.ts";
-import { BACKUP_COPIES_STATE } from "../state/records/backup-copies.ts";
+import { ARCHIVES_PATH, BACKUP_COPIES_STATE, COPIES_STORAGE } from "../state/records/backup-copies.ts";
+import { inOrder, type Label, readFolder } from "../storage-tools/rsync/archives.ts";
 import type { BackupVersion, Versions } from "./version.ts";
 
 type Guest = Pick<GuestSetup, "id" | "tool" | "name" | "settings">;
-type Listing = Awaited<ReturnType<typeof listBackups>> & { readonly node: string };
+type Listing = Awaited<ReturnType<typeof listLabelled>> & { readonly node: string };
+
+/** Proxmox reads an archive's time from its name, in the zone of the node that lists it. A label has the true one. */
+async function listLabelled(host: Reader, storages: readonly Section[]) {
+  const { listed, unreadable } = await listBackups(host, storages);
+  let labels = new Map<string, Label>();
+  // Without their labels, the archives can still be restored.
+  const error = await obstacleOf(async () => {
+    if (listed.some(({ storage }) => storage.id === COPIES_STORAGE))
+      ({ labels } = await readFolder(host, ARCHIVES_PATH));
+  });
+  if (error) unreadable.set(COPIES_STORAGE, lastLines(reasonOf(error)));
+  const labelled = listed.map((one) => {
+    const label = one.storage.id === COPIES_STORAGE ? labels.get(basename(one.volid)) : undefined;
+    return { ...one, ...(label && { label, timeMs: label.timeMs }) };
+  });
+  return { listed: labelled, unreadable };
+}
 
 /** Each node has another storage under the name of a local one, so its place is such as "local@pve1". */
 export function placeOf(storage: Section, node: string): string {
@@ -40,39 +59,71 @@ function versionsIn(listings: readonly Listing[], guests: readonly Guest[]): Bac
     all,
     ({ node, archive }) => `${isShared(archive.storage) ? "" : node} ${archive.volid}`,
   );
-  const tools = new Map(guests.map(({ id, tool }) => [id, tool]));
+  const byId = new Map(guests.map((one) => [one.id, one]));
   const versions = [...byFile.values()].flatMap((same): BackupVersion[] => {
     const archive = same[0]?.archive;
     if (!archive?.vmid || !archive.tool) return [];
-    const { vmid: guest, tool, timeMs, bytes, storage } = archive;
+    const { vmid: guest, tool, timeMs, bytes, storage, label } = archive;
     const nodes = same.map(({ node }) => node);
     const on = [placeOf(storage, nodes[0] ?? "")];
     const name = `backup-${timeStamp(timeMs)}`;
     const backup = { ...archive, nodes };
-    const isOfDeleted = tools.get(guest) !== tool;
+    const present = byId.get(guest);
+    const isOfDeleted =
+      present?.tool !== tool || (label !== undefined && !haveSameMarks(label.marks, marksOf(present)));
     return [{ guest, name, kind: "backup", timeMs, on, bytes, tool, isOfDeleted, backup }];
   });
   return versions.sort((a, b) => b.timeMs - a.timeMs);
 }
 
-/** `unreadable` says why each storage that no node could list is missing. */
-export async function readBackupVersions(cluster: Cluster, { nodes, guests, config }: Versions) {
+/**
+ * `unreadable` says why each storage that no node could list is missing. An archive without a label counts as that of the
+ * guest with its VMID, unless that is among the `examined` ones.
+ */
+export async function readBackupVersions(
+  cluster: Cluster,
+  { nodes, guests, config }: Versions,
+  examined: readonly string[] = [],
+) {
   const listings = await Promise.all(
     [...nodes.keys()].map(async (node) => {
       const unanswered = (error: unknown) => ({ listed: [], unreadable: new Map([[node, reasonOf(error)]]) });
-      const list = async () => listBackups(await cluster.node(node), config.storages);
+      const list = async () => listLabelled(await cluster.node(node), config.storages);
       return { node, ...(await list().catch(unanswered)) };
     }),
   );
   const unreadable = listings
     .flatMap((one) => [...one.unreadable])
     .filter(([id]) => !listings.some(({ listed }) => listed.some(({ storage }) => storage.id === id)));
-  const points = versionsIn(listings, [...guests.values()]).filter(({ backup }) => !backup.isCorrupt);
+  const all = versionsIn(listings, [...guests.values()]).filter(({ backup }) => !backup.isCorrupt);
+  const ofOthers = new Set<BackupVersion>();
+  for (const guest of examined.flatMap((id) => guests.get(id) ?? [])) {
+    const unknown = all.filter((one) => one.guest === guest.id && !one.isOfDeleted && !one.backup.label);
+    for (const same of Map.groupBy(unknown, ({ on }) => on.join()).values())
+      for (const one of await fromBeforeGuest(cluster, guest, same)) ofOthers.add(one);
+  }
+  const points = all.map((one) => (ofOthers.has(one) ? { ...one, isOfDeleted: true } : one));
   const byName = Map.groupBy(points, ({ guest, name }) => `${guest} ${name}`);
   const backups = [...byName.values()].flatMap((same) =>
     same.map((one, index) => (index === 0 ? one : { ...one, name: `${one.name}-${index + 1}` })),
   );
   return { backups, unreadable };
+}
+
+/**
+ * The backups of earlier guests with this VMID, among those of one storage with the newest first. Reading a configuration
+ * takes a second or two, so this reads the oldest one, and then bisects. A restore checks the one that it unpacks.
+ */
+async function fromBeforeGuest(cluster: Cluster, guest: Guest, versions: readonly BackupVersion[]) {
+  let [own, other] = [0, versions.length];
+  for (let index = other - 1; own < other; index = Math.floor((own + other) / 2)) {
+    const { volid = "", nodes = [] } = versions[index]?.backup ?? {};
+    const config = await readConfig(await cluster.node(nodes[0] ?? ""), volid);
+    if (typeof config === "string") break;
+    if (isSameGuest(guest, config)) own = index + 1;
+    else other = index;
+  }
+  return versions.slice(other);
 }
 
 export interface BackupOptions extends TargetOptions {
@@ -107,7 +158,7 @@ export async function readBackups(
 
 export function listOnNodes(nodes: readonly Reader[], storages: readonly Section[]) {
   return Promise.all(
-    nodes.map(async (host) => ({ host, node: host.name, ...(await listBackups(host, storages)) })),
+    nodes.map(async (host) => ({ host, node: host.name, ...(await listLabelled(host, storages)) })),
   );
 }
 
@@ -154,7 +205,9 @@ export async function chooseBackups(
       return [];
     };
     await mapPerNode(guests, async (guest) => {
-      const own = byGuest.get(guest.id)?.filter(({ backup }) => backup.nodes.includes(node)) ?? [];
+      const own = newestFirst(
+        byGuest.get(guest.id)?.filter(({ backup }) => backup.nodes.includes(node)) ?? [],
+      );
       const usable: Backup[] = [];
       for (const group of Map.groupBy(
         own,
@@ -168,6 +221,19 @@ export async function chooseBackups(
     return [node, { newest, older, skipped, unreadable }];
   });
   return new Map(await Promise.all(chosen));
+}
+
+/** Sorts a guest's backups on one node. In tailmox's storage, one that has arrived later is newer, whatever its time. */
+function newestFirst(versions: readonly BackupVersion[]): BackupVersion[] {
+  const isCopied = ({ backup }: BackupVersion) => backup.storage.id === COPIES_STORAGE;
+  const dated = versions.map((version) => ({ version, timeMs: version.timeMs, label: version.backup.label }));
+  const ours = inOrder(dated.filter(({ version }) => isCopied(version))).map((one, index, all) => ({
+    ...one,
+    timeMs: Math.min(...all.slice(index).map(({ timeMs }) => timeMs)),
+  }));
+  return [...ours.reverse(), ...dated.filter(({ version }) => !isCopied(version))]
+    .sort((a, b) => b.timeMs - a.timeMs)
+    .map(({ version }) => version);
 }
 
 /** Returns the reason if the configuration cannot be read, for example without the encryption key. */

@@ -1,5 +1,5 @@
 /**
- * The age and the place of a backup come from Proxmox's listing of its storage, and from nothing else. Commands that
+ * The age and the place of a backup come from the listing of its storage, and from nothing else. Commands that
  * act on a backup list it themselves (backups.ts). `status`, `doctor` and the monitor use what each node has recorded
  * from the same listing.
  */
@@ -13,6 +13,7 @@ import type { GuestSetup } from "../pve/guests/guest.ts";
 import { isSameGuest } from "../pve/guests/identity.ts";
 import { isAvailableOn, isShared, storageOf } from "../pve/guests/storage.ts";
 import type { BackupListing, ListedArchive } from "../state/records/backup-listings.ts";
+import { inOrder } from "../storage-tools/rsync/archives.ts";
 import { type BackupOptions, chooseBackups, listOnNodes } from "./backups.ts";
 
 /** Lists a node's storages, and chooses the backups from which it would restore the `dependent` guests. Never throws. */
@@ -34,10 +35,9 @@ export async function readListing(
   );
   const own = listed
     .flatMap((one) => one.listed)
-    .filter(({ vmid = "", isCorrupt }) => homes.get(vmid) === host.name && !isCorrupt)
-    .sort((a, b) => b.timeMs - a.timeMs);
+    .filter(({ vmid = "", isCorrupt }) => homes.get(vmid) === host.name && !isCorrupt);
   const latest = [...Map.groupBy(own, ({ vmid, storage }) => `${vmid} ${storage.id}`).values()]
-    .flatMap((same) => same.slice(0, 1))
+    .flatMap((same) => inOrder(same).slice(-1))
     .map(({ vmid: guest = "", volid, timeMs, bytes }) => ({ guest, volid, timeMs, bytes }));
   return {
     archives: [...restorable, ...latest],
@@ -68,7 +68,7 @@ function configOf({ settings }: NonNullable<ListedArchive["restore"]>): GuestCon
 
 /** What `readBackups` has last returned on each of these nodes. */
 export function knownBackups(
-  { storages, listings, backupCopies }: ClusterFacts,
+  { storages, listings }: ClusterFacts,
   guests: readonly GuestSetup[],
   nodes: readonly { readonly name: string }[],
 ): Map<string, NodeBackups> {
@@ -76,13 +76,10 @@ export function knownBackups(
   const backupsOn = (node: string): NodeBackups => {
     const offered = storages.filter((one) => holdsBackups(one) && isAvailableOn(one, node));
     const { archives, skipped, unreadable } = listings.find(({ id }) => id === node) ?? notListed(offered);
-    const usable = archives.flatMap(({ guest: id, volid, timeMs: namedMs, bytes, restore }) => {
+    const usable = archives.flatMap(({ guest: id, volid, timeMs, bytes, restore }) => {
       const [guest, storage] = [byId.get(id), storageOf(offered, volid)];
       if (!guest || !storage || !restore || !isSameGuest(guest, configOf(restore))) return [];
       const target = restore.obstacle ?? { storageId: restore.storage, needBytes: 0, freeBytes: 0 };
-      // The time comes from the archive's name, which is ahead if its node is in a time zone further east.
-      const last = backupCopies.find((one) => one.guest === id)?.last;
-      const timeMs = last && volid.endsWith(`/${last.archive}`) ? Math.min(namedMs, last.atMs) : namedMs;
       const isPbs = storage.type === "pbs";
       return { id, backup: { volid, storage, timeMs, bytes, isPbs, config: configOf(restore), target } };
     });

@@ -56,7 +56,7 @@ interface Search {
 /** This includes the backups and the space of each snapshot, which are slow. Without `wanted`, it covers all guests. */
 export async function readAllVersions(cluster: Cluster, wanted?: readonly string[]): Promise<Versions> {
   const found = await readVersions(cluster, wanted);
-  const { backups, unreadable } = await readBackupVersions(cluster, found);
+  const { backups, unreadable } = await readBackupVersions(cluster, found, wanted);
   const points = [...found.points, ...backups.filter(({ guest }) => wanted?.includes(guest) ?? true)];
   return { ...found, points: points.sort(newestFirst), unknown: new Map([...found.unknown, ...unreadable]) };
 }

@@ -10,6 +10,7 @@ import type { GuestSetup } from "../pve/guests/guest.ts";
 import type { ClusterConfig } from "../pve/nodes.ts";
 import type { SavedData } from "../state/records/failovers.ts";
 import type { Copy, Inventory } from "../storage/driver.ts";
+import type { Label } from "../storage-tools/rsync/archives.ts";
 
 export type Version = DiskVersion | BackupVersion;
 export type DiskVersion = Replica | SnapshotVersion | SavedState;
@@ -66,7 +67,7 @@ interface SavedState extends OnDisks, Without<"snapshot" | "section"> {
 
 export interface BackupVersion extends Common, Without<"snapshot" | "saved"> {
   readonly kind: "backup";
-  readonly backup: Archive & { readonly nodes: readonly string[] };
+  readonly backup: Archive & { readonly nodes: readonly string[]; readonly label?: Label };
 }
 
 type Archive = Awaited<ReturnType<typeof listBackups>>["listed"][number];

@@ -9,7 +9,14 @@ import {
   COPIES_UNIT,
   INCOMING_PATH,
 } from "../../src/state/records/backup-copies.ts";
-import { expectNoTransit, listed, runCopies, runJobs, START_COPIES } from "../real/backup-nights.ts";
+import {
+  expectNoTransit,
+  guestsListedOn,
+  listed,
+  runCopies,
+  runJobs,
+  START_COPIES,
+} from "../real/backup-nights.ts";
 import {
   type DefaultHosts,
   defaultHostsOf,
@@ -84,11 +91,38 @@ async function passNight(hosts: DefaultHosts): Promise<void> {
 /** Returns what the VM's and the container's copy have sent. */
 async function finishCopies(hosts: DefaultHosts) {
   await runCopies(hosts, "first");
-  const archives = `cd ${ARCHIVES_PATH}; sha256sum *.gz`;
-  expect(await sh(hosts, "second", archives)).toBe(await sh(hosts, "first", archives));
-  expect(await listed(hosts, "second")).toHaveLength(2);
   const record = await sh(hosts, "first", `cat ${BACKUP_COPIES_STATE.path}`);
-  return parseState(BACKUP_COPIES_STATE, record)?.backupCopies.map(({ last }) => last) ?? [];
+  const copied =
+    parseState(BACKUP_COPIES_STATE, record)?.backupCopies.flatMap(({ last }) => last ?? []) ?? [];
+  const names = copied.map(({ archive }) => archive);
+  expect(names).toHaveLength(2);
+  const digests = `cd ${ARCHIVES_PATH}; sha256sum ${names.join(" ")}`;
+  expect(await sh(hosts, "second", digests)).toBe(await sh(hosts, "first", digests));
+  for (const host of HOSTS) {
+    expect(await listed(hosts, host)).toEqual(expect.arrayContaining(names));
+    const labels = await sh(
+      hosts,
+      host,
+      `cd ${ARCHIVES_PATH}; cat ${names.map((name) => `${name}.tailmox`).join(" ")}`,
+    );
+    expect(labels.match(/"stay":"pve \d+"/g)).toHaveLength(2);
+  }
+  return copied;
+}
+
+/** vzdump alone would prune the night's new archive, because this one has a later name. */
+const OF_FORMER_GUEST = `vzdump-lxc-${CONTAINER}-2099_01_01-01_30_00.tar.gz`;
+const ADD_FORMER_GUEST = `mkdir -p /tmp/former/etc/vzdump
+printf 'hostname: former\\nrootfs: data:0\\n' >/tmp/former/etc/vzdump/pct.conf
+tar -czf ${ARCHIVES_PATH}/${OF_FORMER_GUEST} -C /tmp/former ./etc/vzdump/pct.conf`;
+
+async function expectFormerGuestKept(hosts: DefaultHosts): Promise<void> {
+  expect(await listed(hosts, "first")).toContain(OF_FORMER_GUEST);
+  expect(await listed(hosts, "second")).not.toContain(OF_FORMER_GUEST);
+  expect(await sh(hosts, "first", `cat ${ARCHIVES_PATH}/${OF_FORMER_GUEST}.tailmox`)).toContain('["former"]');
+  expect(await sh(hosts, "first", `ls ${ARCHIVES_PATH}`)).not.toContain(".protected");
+  const points = await show(hosts, "first", `tailmox restore ${CONTAINER} --list`);
+  expect(points).toMatch(/Of a deleted guest that had the VMID \d+:\s+backup-/);
 }
 
 async function setUp(hosts: DefaultHosts): Promise<void> {
@@ -101,13 +135,14 @@ async function setUp(hosts: DefaultHosts): Promise<void> {
 
 async function firstNight(hosts: DefaultHosts): Promise<void> {
   await passNight(hosts);
-  for (const last of await finishCopies(hosts)) expect(last?.sentBytes).toBeGreaterThan(last?.bytes ?? 0);
+  for (const last of await finishCopies(hosts)) expect(last.sentBytes).toBeGreaterThan(last.bytes);
 }
 
 async function secondNight(hosts: DefaultHosts): Promise<void> {
   const before = (await listed(hosts, "second")).find((name) => name.includes("qemu")) ?? "none";
   await write(hosts, "first", "second", CHANGED_MIB);
   await sh(hosts, "first", "tailmox config set transfer-limit 2mbit --yes");
+  await sh(hosts, "first", ADD_FORMER_GUEST);
   await passNight(hosts);
   await sh(hosts, "first", START_COPIES);
   // The new data follows the system disk, which rsync takes from the basis at once.
@@ -125,6 +160,7 @@ async function secondNight(hosts: DefaultHosts): Promise<void> {
   expect(container?.sentBytes).toBeLessThan((container?.bytes ?? 0) / 4);
   expect(await sh(hosts, "second", `ls ${INCOMING_PATH}`)).toBe("");
   await sh(hosts, "first", "tailmox config unset transfer-limit --yes");
+  await expectFormerGuestKept(hosts);
 }
 
 async function failOver(hosts: DefaultHosts): Promise<void> {
@@ -161,7 +197,7 @@ async function remount(hosts: DefaultHosts): Promise<void> {
   expect(without).toMatch(/tailmox-backups +dir +inactive/);
   expect(without).toContain("is not mounted on pve");
   await show(hosts, "first", `${setup} ${server}`);
-  expect(await listed(hosts, "first")).toHaveLength(2);
+  expect(await guestsListedOn(hosts, "first")).toEqual([VM, CONTAINER]);
   // The job has kept its changed time through both moves of its guests.
   expect(await sh(hosts, "first", "cat /etc/pve/jobs.cfg")).toMatch(/schedule (?!01:30)/);
 }
@@ -170,7 +206,7 @@ async function switchOff(hosts: DefaultHosts): Promise<void> {
   await show(hosts, "first", "tailmox config set backup-copies off --yes");
   expect(await sh(hosts, "first", "cat /etc/pve/jobs.cfg")).not.toContain("tailmox");
   for (const host of HOSTS) expect(await hosts.lab.holds(host, `test -e ${BACKUP_HOOK}`)).toBe(false);
-  expect(await listed(hosts, "second")).toHaveLength(2);
+  expect(await guestsListedOn(hosts, "second")).toEqual([VM, CONTAINER]);
 }
 
 tell("nightly backups of a VM on LVM-thin and a container in a directory, to a host with only ZFS", {

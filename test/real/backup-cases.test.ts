@@ -5,7 +5,7 @@ import { GUESTS_DIR } from "../../lab/pve/guests/lab-paths.ts";
 import { loginServer } from "../../lab/tailnet/login-server.ts";
 import { ARCHIVES_PATH, COPIES_PATH, STOP_TAG } from "../../src/state/records/backup-copies.ts";
 import { until } from "../scenarios/lan-site.ts";
-import { expectNoTransit, listed, runCopies, runJobs } from "./backup-nights.ts";
+import { expectNoTransit, guestsListedOn, listed, runCopies, runJobs } from "./backup-nights.ts";
 import { type DefaultHosts, defaultHostsOf, type HostName, prepareDefaultHosts } from "./default-hosts.ts";
 import { scriptFile } from "./linux-guests.ts";
 import { bringBack, cutPower, HELPERS, sh, show } from "./on-default-hosts.ts";
@@ -83,10 +83,6 @@ async function expectData(hosts: DefaultHosts, host: HostName, ids: readonly num
 async function placesOn(hosts: DefaultHosts, host: HostName): Promise<string[]> {
   const text = await sh(hosts, host, "cd /etc/pve/local/lxc; grep -HoE '^(rootfs|mp.): [^:]*' *.conf");
   return text.replaceAll(".conf:", " ").replaceAll(":", "").trim().split("\n");
-}
-
-async function guestsListedOn(hosts: DefaultHosts, host: HostName): Promise<number[]> {
-  return (await listed(hosts, host)).map((name) => Number(name.split("-")[2])).sort();
 }
 
 async function doctor(hosts: DefaultHosts): Promise<string> {
@@ -229,7 +225,7 @@ async function leaveZfsAndReturn(hosts: DefaultHosts): Promise<void> {
 }
 
 async function moveArchives(hosts: DefaultHosts): Promise<void> {
-  const archives = await listed(hosts, "first");
+  const archives = await guestsListedOn(hosts, "first");
   await show(
     hosts,
     "first",
@@ -239,7 +235,7 @@ async function moveArchives(hosts: DefaultHosts): Promise<void> {
   );
 
   expect(archives).not.toBeEmpty();
-  expect(await listed(hosts, "first")).toEqual(archives);
+  expect(await guestsListedOn(hosts, "first")).toEqual(archives);
 }
 
 async function remove(hosts: DefaultHosts): Promise<void> {

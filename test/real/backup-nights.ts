@@ -42,6 +42,11 @@ export async function listed(
   return (await sh(hosts, host, `pvesm list ${storage}`)).match(/vzdump-\S+/g) ?? [];
 }
 
+/** The VMIDs with an archive, of which each may have several. */
+export async function guestsListedOn(hosts: DefaultHosts, host: HostName): Promise<number[]> {
+  return [...new Set((await listed(hosts, host)).map((name) => Number(name.split("-")[2])))].sort();
+}
+
 export async function expectNoTransit(hosts: DefaultHosts): Promise<void> {
   expect(await sh(hosts, "first", "cat /etc/pve/storage.cfg")).not.toContain("transit");
 }

@@ -22,6 +22,8 @@ export interface ArchiveFile extends LargeFile, Omit<SimBackup, "volid" | "disks
   readonly disks: readonly (readonly [key: string, writes: readonly string[]])[];
   /** A power failure has taken its end. */
   readonly isCutOff?: boolean;
+  /** How far the time in its name is ahead of UTC. */
+  readonly zoneHours?: number;
 }
 
 export function folderOn(node: SimNode, storage: string): string | undefined {

@@ -73,6 +73,7 @@ export function isCopyLate({ assessment: { source }, copy }: Pick<Promised, "ass
   const nowMs = clock.now();
   if (source.kind === "backup" && isRecentBackup(source.backup, copy, nowMs)) return false;
   if (copy.last) return source.kind === "backup" || nowMs > copy.last.atMs + LISTING_MS;
+  if (copy.passedOver && source.kind === "backup") return true;
   // A copy from before the promise has not been kept current, so the next one may be as large as the first.
   const dueMs = copy.sinceMs + pauseOfCopies(copy, nowMs) + FIRST_GRACE_MS;
   return nowMs > dueMs || isFuture(dataTimeOf(source) ?? 0, nowMs);

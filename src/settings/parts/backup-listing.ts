@@ -1,5 +1,6 @@
 /** Keeps each node's record of its backups current, without waking the disks that hold them every few minutes. */
 
+import type { Cluster } from "../../cluster/cluster.ts";
 import { type ClusterFacts, readClusterFacts } from "../../cluster/guests/cluster-facts.ts";
 import { isSameSite } from "../../cluster/sites/sites.ts";
 import { clock } from "../../host/clock.ts";
@@ -22,24 +23,30 @@ export const backupListingPart: Part = {
   id: "backup-listing",
   title: "the record of the backups",
   async plan({ cluster, node }) {
-    const [facts, config] = await Promise.all([readClusterFacts(cluster.here), cluster.config()]);
-    const dependent = dependentGuests(facts, node);
-    const occasion = await readOccasion(cluster.here, facts, node, dependent);
-    if (facts.listings.some((one) => one.id === node && one.occasion === occasion)) return { steps: [] };
-    const title = `record the backups that ${node} can reach`;
-    const record = async () => {
-      const found = await readListing(cluster.here, facts, await readSetups(config, dependent), {
-        choose: (...args) => chooseWithoutPoints(cluster, ...args),
-      });
-      await cluster.state(BACKUP_LISTINGS_STATE).update({ what: title, undo: "nothing" }, (current) => {
-        const others = (current?.listings ?? []).filter(({ id }) => id !== node && config.members.has(id));
-        const listings = [...others, { id: node, occasion, ...found }];
-        return { listings: listings.sort((a, b) => a.id.localeCompare(b.id)) };
-      });
-    };
-    return { steps: [{ title, do: record }], isBookkeeping: true };
+    const record = await planListing(cluster, cluster.here, node);
+    return record ? { steps: [{ title: titleOf(node), do: record }], isBookkeeping: true } : { steps: [] };
   },
 };
+
+const titleOf = (node: string) => `record the backups that ${node} can reach`;
+
+/** Returns the work that makes a node's record current, or undefined if it is. `host` is that node. */
+export async function planListing(cluster: Cluster, host: Reader, node: string) {
+  const [facts, config] = await Promise.all([readClusterFacts(cluster.here), cluster.config()]);
+  const dependent = dependentGuests(facts, node);
+  const occasion = await readOccasion(host, facts, node, dependent);
+  if (facts.listings.some((one) => one.id === node && one.occasion === occasion)) return undefined;
+  return async () => {
+    const found = await readListing(host, facts, await readSetups(config, dependent), {
+      choose: (...args) => chooseWithoutPoints(cluster, ...args),
+    });
+    await cluster.state(BACKUP_LISTINGS_STATE).update({ what: titleOf(node), undo: "nothing" }, (current) => {
+      const others = (current?.listings ?? []).filter(({ id }) => id !== node && config.members.has(id));
+      const listings = [...others, { id: node, occasion, ...found }];
+      return { listings: listings.sort((a, b) => a.id.localeCompare(b.id)) };
+    });
+  };
+}
 
 /** The guests of other nodes for which this node may be the only place to start, because no replica would be left. */
 function dependentGuests(facts: ClusterFacts, node: string): string[] {

@@ -36,10 +36,14 @@ export type CopyObstacle = z.output<typeof obstacleJson>;
 
 const copyJson = z.object({
   guest: z.string().regex(/^\d+$/),
+  /** What tells the guest from the next one with its VMID, which gets a promise of its own. */
+  marks: z.array(z.array(z.string())).optional(),
   /** The guest's node. The promise ends when the guest leaves it, and the new node makes its own. */
   from: nodeName,
   to: nodeName,
   sinceMs: z.number(),
+  /** The last failover from that node. A later one ends the promise, even if the guest is back before the timer runs. */
+  outageMs: z.number().optional(),
   /** The storage on `from` that gets the archives. Unless it is COPIES_STORAGE, one of the owner's jobs makes them. */
   storage: z.string().regex(/^[\w.-]+$/),
   /** The calendar event of the job that makes them. */
@@ -50,8 +54,18 @@ const copyJson = z.object({
   sending: line.optional(),
   /** The size of the newest archive without its compression. For a container without a size, nothing else says what a restore takes. */
   unpackedBytes: z.number().optional(),
-  /** The archive that has last been found complete on `to`, and when. */
-  last: z.object({ archive: line, bytes: z.number(), sentBytes: z.number(), atMs: z.number() }).optional(),
+  /** The archive that has last been found complete on `to`, and when. `serial` is the one that it has on `from`. */
+  last: z
+    .object({
+      archive: line,
+      bytes: z.number(),
+      sentBytes: z.number(),
+      atMs: z.number(),
+      serial: z.number().optional(),
+    })
+    .optional(),
+  /** The newest archive is not sent, because it is of another guest, or may be older than what `to` has. */
+  passedOver: line.optional(),
   /** Why the newest backup has not been made, or has not been copied. A target that is offline is no obstacle. */
   obstacle: obstacleJson.optional(),
 });

@@ -28,7 +28,7 @@ export const GUEST_FILES: readonly Installed[] = [
     names: ["/etc/tailmox/backup-hook"],
     part: "backup-copies",
     purpose:
-      "The script of the Proxmox jobs `tailmox-backups` and `tailmox-backups-stop`. It refuses a backup that might not fit, or that would stop a guest without the tag `tailmox-backup-stop`.",
+      "The script of the Proxmox jobs `tailmox-backups` and `tailmox-backups-stop`. It labels each archive, and refuses a backup that might not fit, or that would stop a guest without the tag `tailmox-backup-stop`.",
     createdBy: "The setting `backup-copies`",
     removedBy: "Switching that off",
     leave: "step",
@@ -37,7 +37,7 @@ export const GUEST_FILES: readonly Installed[] = [
   {
     names: ["/var/lib/vz/tailmox-backups"],
     purpose:
-      "The storage `tailmox-backups`, with the [archives of guests without a replica](../howto/backups.md#where-the-archives-are). `setup` may mount a thin volume on it, with a line in `/etc/fstab`.",
+      "The storage `tailmox-backups`, with the [archives of guests without a replica](../howto/backups.md#where-the-archives-are), and a label `ARCHIVE.tailmox` for each. `setup` may mount a thin volume on it, with a line in `/etc/fstab`.",
     createdBy: "The setting `backup-copies`",
     removedBy: "Only you, because it may have the last copy of a guest",
   },

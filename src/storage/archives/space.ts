@@ -7,15 +7,18 @@ import { savedDisks } from "../../pve/guests/backup-target.ts";
 import { sizeOf } from "../../pve/guests/config.ts";
 import type { GuestSetup } from "../../pve/guests/guest.ts";
 import { roomFor } from "../../space/decide.ts";
+import type { Capacity } from "../../space/limits.ts";
 import { driver } from "../disks.ts";
 import { type FileSystem, readFileSystem } from "../file-system.ts";
 import { usedBy } from "../measure.ts";
 
-export interface ArchiveRoom extends Pick<FileSystem, "type" | "source"> {
+export interface ArchiveRoom extends Pick<FileSystem, "type" | "source" | "space"> {
   /** How much the file system takes. Like the pool's figure, it is negative beyond the limit. */
   readonly bytes: number;
   /** The pool that the file system shares with guests, by the name of a volume in it. */
-  readonly pool: { readonly dataset: string; readonly bytes: number } | undefined;
+  readonly pool:
+    | { readonly dataset: string; readonly bytes: number; readonly space: Capacity | undefined }
+    | undefined;
 }
 
 export function leastOf({ bytes, pool }: ArchiveRoom): number {
@@ -31,10 +34,16 @@ export async function readArchiveRoom(
   const { type, source, space: own, storage } = await readFileSystem(node, storages, path);
   const bytes = roomFor(own, "backup");
   // df knows neither how full a thin pool is, nor how large a ZFS pool is.
-  if (storage === undefined) return { type, source, bytes, pool: undefined };
+  if (storage === undefined) return { type, source, space: own, bytes, pool: undefined };
   const dataset = `${storage}/backup`;
   const space = (await driver.space(node, [dataset])).get(storage);
-  return { type, source, bytes, pool: { dataset, bytes: space ? roomFor(space, "backup") : 0 } };
+  return {
+    type,
+    source,
+    space: own,
+    bytes,
+    pool: { dataset, space, bytes: space ? roomFor(space, "backup") : 0 },
+  };
 }
 
 /**

@@ -82,18 +82,22 @@ export const FROM_BACKUP = "a failover from a backup";
 export const COPIED = "a backup reaches the other site";
 
 /**
- * What must hold for the nightly backups. An archive's age is that of its last write, whatever its name says.
+ * What must hold for the nightly backups. An archive's age is that of its last write, whatever its name says, and it is on
+ * a guest's line of history if the running guest has that write.
  *
- * 1. A failover restores the newest archive of that very guest which its target has.
- * 2. No node loses its newest archive of a guest that runs on another node.
- * 3. In the end, each running guest without a replica has a backup of the last night on another node.
+ * 1. What a failover restores has all of the newest archive on that line which its target has.
+ * 2. No node loses the data of its newest archive on the line of a guest that runs on another node.
+ * 3. No node loses its last archive of any guest, whether that has been deleted or not.
+ * 4. In the end, each running guest without a replica has a backup of the last night on another node.
  */
 export class BackupInvariants {
   readonly outcomes: { what: string; end: string }[] = [];
   /** The guests for which the owner has accepted the plan of a failover from a backup. */
   readonly failingOver = new Set<string>();
-  /** The serial of the newest write that a node has had in an archive, by node, VMID and generation. */
-  private readonly newest = new Map<string, number>();
+  /** By node, VMID and generation: the writes of the guest on the other node, and the last of them that it has in an archive. */
+  private readonly lines = new Map<string, readonly string[]>();
+  private readonly newest = new Map<string, string>();
+  private readonly archived = new Set<string>();
   private violation: string | undefined;
 
   constructor(
@@ -110,7 +114,9 @@ export class BackupInvariants {
     const archive = archivesOf(node).find((one) => one.name === name);
     if (!archive || !this.failingOver.delete(archive.id)) return;
     this.outcomes.push({ what: FROM_BACKUP, end: "completed" });
-    if (archive.serial < newestOf(node, archive.id, archive.generation))
+    const line = this.lines.get(`${node.name} ${archive.id} ${archive.generation}`) ?? [];
+    const newest = newestOnLine(node, archive.id, archive.generation, line);
+    if (newest !== undefined && !archive.writes.includes(newest))
       this.violation ??= `a failover has passed over a newer backup: it restores ${name} on ${node.name}`;
   }
 
@@ -120,12 +126,20 @@ export class BackupInvariants {
         (one) => one !== host && one.db.guests.get(id)?.node === host.name,
       )) {
         const generation = generationOn(host, id);
-        const [key, serial] = [`${node.name} ${id} ${generation}`, newestOf(node, id, generation)];
-        if (serial < (this.newest.get(key) ?? 0))
+        const [key, line] = [`${node.name} ${id} ${generation}`, host.running.get(id)?.[0]?.data ?? []];
+        const [had, has] = [this.newest.get(key) ?? "", newestOnLine(node, id, generation, line)];
+        if (line.includes(had) && !archivesOf(node).some(({ writes }) => writes.includes(had)))
           this.violation ??= `the newest backup of guest ${id} has been deleted: on ${node.name}`;
-        if (serial > (this.newest.get(key) ?? 0)) this.outcomes.push({ what: COPIED, end: "completed" });
-        this.newest.set(key, serial);
+        if (has !== undefined && has !== had) this.outcomes.push({ what: COPIED, end: "completed" });
+        this.lines.set(key, line);
+        this.newest.set(key, has ?? "");
       }
+    const present = this.sim.nodes.flatMap((node) =>
+      archivesOf(node).map(({ id, generation }) => `${id} of the generation ${generation} on ${node.name}`),
+    );
+    for (const one of this.archived)
+      if (!present.includes(one)) this.violation ??= `the last backup of a guest has been deleted: ${one}`;
+    for (const one of present) this.archived.add(one);
     if (this.violation) throw new Error(this.violation);
   }
 
@@ -171,9 +185,16 @@ function archivesOf(node: SimNode) {
   return archivesOn(node, COPIES_STORAGE).flatMap((path) => {
     const file = readLarge<ArchiveFile>(node, path);
     if (!file) return [];
-    const serial = Number(/\d+/.exec(file.disks[0]?.[1].at(-1) ?? "")?.[0] ?? 0);
-    return { name: basename(path), id: file.id, generation: generationIn(file.config), serial };
+    const writes = file.disks[0]?.[1] ?? [];
+    const serial = Number(/\d+/.exec(writes.at(-1) ?? "")?.[0] ?? 0);
+    return { name: basename(path), id: file.id, generation: generationIn(file.config), writes, serial };
   });
+}
+
+/** The last write of `line` with which one of the node's archives ends. */
+function newestOnLine(node: SimNode, id: string, generation: string | undefined, line: readonly string[]) {
+  const own = archivesOf(node).filter((one) => one.id === id && one.generation === generation);
+  return line.findLast((write) => own.some(({ writes }) => writes.at(-1) === write));
 }
 
 function newestOf(node: SimNode, id: string, generation: string | undefined): number {

@@ -118,8 +118,11 @@ export const overrides: Record<string, Program> = {
     // Only a test writes a log, for an archive of the owner.
     const logs = names.filter((name) => name.endsWith(".log")).map((name) => `${folder}/${name}\n`);
     const sizeOf = (name: string) =>
-      /\.(?:log|protected)$/.test(name) ? 0 : readLarge(node, `${folder}/${name}`)?.bytes;
-    return [...names.map((name) => `${sizeOf(name) ?? 0} ${name}\n`), ...logs].join("");
+      /\.(?:log|protected|tailmox)$/.test(name) ? 0 : readLarge(node, `${folder}/${name}`)?.bytes;
+    const labels = names
+      .filter((name) => name.endsWith(".tailmox"))
+      .map((name) => `${folder}/${name}:${node.read(`${folder}/${name}`)}`);
+    return [...names.map((name) => `${sizeOf(name) ?? 0} ${name}\n`), ...logs, ...labels].join("");
   },
   "check-archive.sh"({ node, args: [path = ""] }) {
     const file = readLarge<ArchiveFile>(node, path);

@@ -23,6 +23,8 @@ const EXTENSIONS: Readonly<Record<string, string>> = { gzip: ".gz", zstd: ".zst"
 
 /** The jobs without a script run only in these simulations, because most tests only want a job to be there. */
 export const ownersJobsRun = new WeakSet<World>();
+/** How many hours a node's zone is ahead of UTC. It changes only the names of archives, and how the node reads them. */
+export const timeZones = new WeakMap<SimNode, number>();
 const lastRuns = new WeakMap<SimNode, Map<string, number>>();
 const nodeLock = () => ({ isHeld: false });
 
@@ -62,7 +64,8 @@ async function backUpGuest(call: Call, job: Section, folder: string, id: string)
   const lacksSnapshots = volids.some((volid) => !["thin", "zfs"].includes(kindOf(node, volid) ?? ""));
   const wanted = isRunning ? (setting(job, "mode") ?? "snapshot") : "stop";
   const mode = wanted === "snapshot" && lacksSnapshots ? "suspend" : wanted;
-  const stamp = new Date(world.clock.now())
+  const zoneHours = timeZones.get(node) ?? 0;
+  const stamp = new Date(world.clock.now() + zoneHours * 3_600_000)
     .toISOString()
     .slice(0, 19)
     .replace(/[-:]/g, "_")
@@ -76,7 +79,7 @@ async function backUpGuest(call: Call, job: Section, folder: string, id: string)
   ];
   editConfig(node, id, { lock: "backup" });
   try {
-    await runHook(call, job, ["backup-start", mode, id]);
+    await runHook(call, job, ["backup-start", mode, id, basename(target)]);
     if (mode === "stop") node.running.delete(id);
     else if (/fuse=1/.test(parsedOn(node, id).settings.get("features") ?? ""))
       world.defects.push(new Error(`vzdump has frozen container ${id}, which uses FUSE`));
@@ -87,7 +90,7 @@ async function backUpGuest(call: Call, job: Section, folder: string, id: string)
     writeLarge(node, unfinished, { bytes });
     await sleep(BACKUP_MS);
     removeLarge(node, unfinished);
-    writeLarge<ArchiveFile>(node, target, { ...content, bytes, disks: [...disks] });
+    writeLarge<ArchiveFile>(node, target, { ...content, zoneHours, bytes, disks: [...disks] });
     const kept = Number(/keep-last=(\d+)/.exec(retentionOn(node, job))?.[1] ?? Infinity);
     const prunable = archivesOn(node, targetOn(node, job), id).filter(
       (path) => path.startsWith(base.slice(0, -stamp.length)) && !node.has(`${path}.protected`),
@@ -118,7 +121,7 @@ function retentionOn(node: SimNode, job: Section): string {
 async function runHook(
   { node, exec }: Call,
   job: Section,
-  [phase, mode, id]: readonly string[],
+  [phase, mode, id, target]: readonly string[],
 ): Promise<void> {
   const script = setting(job, "script");
   if (script === undefined) return;
@@ -127,7 +130,7 @@ async function runHook(
   if (phase !== "backup-start") return;
   for (const name of node.list(ARCHIVES_PATH).filter((one) => /\.(?:dat|tmp)$/.test(one)))
     removeLarge(node, `${ARCHIVES_PATH}/${name}`);
-  await exec(["tailmox", "copy", "--before-backup", `${id}-${mode}`]);
+  await exec(["tailmox", "copy", "--before-backup", `${id}-${mode}-${target}`]);
 }
 
 export const overrides: Record<string, Program> = {
@@ -174,7 +177,10 @@ export const overrides: Record<string, Program> = {
       node.write(`${pathOf(node, volid)}.protected`, "");
       return "";
     }
-    if (rest === "vzdump/extractconfig") return JSON.stringify(findArchive(node, value)?.config);
+    const archive = rest === "vzdump/extractconfig" ? findArchive(node, value) : undefined;
+    if (archive && archive.config === undefined)
+      throw new Exit("archive contains no configuration file", 255);
+    if (archive) return JSON.stringify(archive.config);
     const storage = /^storage\/(.+)\/content$/.exec(rest)?.[1] ?? "";
     if (option === "--vmid" && ["directory", "shared"].includes(kindOf(node, `${storage}:disk`) ?? "")) {
       assertActive(node, storage);
@@ -189,14 +195,14 @@ export const overrides: Record<string, Program> = {
     assertActive(node, storage);
     return JSON.stringify(
       archivesOn(node, storage).map((one) => {
-        const { id, isVm, seconds, bytes } = readLarge<ArchiveFile>(node, one) ?? {};
+        const { id, isVm, seconds = 0, zoneHours = 0, bytes } = readLarge<ArchiveFile>(node, one) ?? {};
         const volid = `${storage}:backup/${basename(one)}`;
         return {
           volid,
           vmid: Number(id),
           content: "backup",
           subtype: isVm ? "qemu" : "lxc",
-          ctime: seconds,
+          ctime: seconds + 3_600 * (zoneHours - (timeZones.get(node) ?? 0)),
           size: bytes,
           ...(node.has(`${one}.protected`) && { protected: 1 }),
         };

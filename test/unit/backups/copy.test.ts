@@ -62,8 +62,8 @@ async function secondNight(sim: Simulator, pair?: Pair): Promise<[string, string
 }
 
 function expectCopied(sim: Simulator, write: string): void {
-  expect([lastWritesOn(sim, "pve2"), sim.node("pve2").find(INCOMING_PATH)]).toEqual([[write], []]);
-  expect(promisesIn(sim)[0]).toMatchObject({ last: { archive: copiesOn(sim, "pve2", "100")[0] } });
+  expect([lastWritesOn(sim, "pve2").at(-1), sim.node("pve2").find(INCOMING_PATH)]).toEqual([write, []]);
+  expect(promisesIn(sim)[0]).toMatchObject({ last: { archive: copiesOn(sim, "pve2", "100").at(-1) } });
   expect(promisesIn(sim)[0]?.obstacle).toBeUndefined();
 }
 
@@ -96,7 +96,7 @@ test("a node that has returned at another location gets no copy until the owner 
     expectCopied(sim, second);
   }));
 
-test("only the difference is sent, and the previous copy goes when the new one is there", () =>
+test("only the difference is sent", () =>
   simulate(PAIR, async (sim) => {
     const [, second] = await secondNight(sim);
     await copyNow(sim);
@@ -108,7 +108,7 @@ test("wherever the service is killed, pve2 has a complete archive, and the copy 
   const kills = await killAtEachChange(PAIR, async (sim, interrupted) => {
     const writes = await secondNight(sim);
     await interrupted("pve1", copyBackups);
-    expect([[writes[0]], writes, [writes[1]]]).toContainEqual<unknown>(lastWritesOn(sim, "pve2"));
+    expect([[writes[0]], writes]).toContainEqual<unknown>(lastWritesOn(sim, "pve2"));
     await copyNow(sim);
     expectCopied(sim, writes[1]);
     expect(rsyncTraffic.get(sim)).toBeLessThanOrEqual(1.25 * GIB);
@@ -161,11 +161,12 @@ test("what a power cut leaves of a backup is never copied, and is deleted before
     await bootHome(sim);
     // Proxmox removes this lock when it starts the guests.
     editConfig(pve1, "100", { lock: undefined });
-    expect(pve1.list(ARCHIVES_PATH)).toHaveLength(3);
+    const unfinished = () => pve1.list(ARCHIVES_PATH).filter((name) => /\.(?:dat|tmp|protected)$/.test(name));
+    expect(unfinished()).toHaveLength(4);
     await copyNow(sim);
     expectCopied(sim, second);
     await backUpNow(sim);
-    expect(pve1.list(ARCHIVES_PATH)).toHaveLength(1);
+    expect(unfinished()).toEqual([]);
   }));
 
 test("a node that has been off for weeks gets only the newest archive, without an error meanwhile", () =>
@@ -175,7 +176,7 @@ test("a node that has been off for weeks gets only the newest archive, without a
     for (let night = 0; night < 21; night++) await passNight(sim);
     const newest = writeLots(sim, GIB);
     await passNight(sim);
-    expect([lastWritesOn(sim, "pve1"), await problemsIn(sim)]).toEqual([[newest], []]);
+    expect([lastWritesOn(sim, "pve1").at(-1), await problemsIn(sim)]).toEqual([newest, []]);
     await sim.boot("pve2");
     await copyNow(sim);
     expectCopied(sim, newest);
@@ -207,14 +208,12 @@ async function interruptCopy(sim: Simulator): Promise<void> {
   repair();
 }
 
-/** Puts the archive of pve1 on a node, with another name or content. */
+/** Puts the newest archive of pve1 on a node, with another name or content. */
 function placeArchive(sim: Simulator, node: string, change: Partial<ArchiveFile>, name?: string): void {
-  const [own] = copiesOn(sim, "pve1");
+  const own = copiesOn(sim, "pve1").at(-1);
   const file = readLarge<ArchiveFile>(sim.node("pve1"), `${ARCHIVES_PATH}/${own}`);
   writeLarge<ArchiveFile>(sim.node(node), `${ARCHIVES_PATH}/${name ?? own}`, file && { ...file, ...change });
 }
-
-const futureOf = (id: string) => `vzdump-lxc-${id}-2099_01_01-01_30_00.tar.gz`;
 
 test("nothing is copied until /etc/pve is known to be current, nor for a guest that has left", () =>
   simulate(PAIR, async (sim) => {
@@ -243,46 +242,42 @@ test("the previous copy stays if the new one is gone again", () =>
     expect([lastWritesOn(sim, "pve2"), promisesIn(sim)[0]?.obstacle?.code]).toEqual([[first], "failed"]);
   }));
 
-test("a file that has only the archive's name is replaced, and an archive from a wrong clock stays", () =>
+test("a file that has only the archive's name is replaced", () =>
   simulate(PAIR, async (sim) => {
     const [, second] = await secondNight(sim);
     placeArchive(sim, "pve2", { bytes: 1_000, disks: [] });
-    placeArchive(sim, "pve2", { disks: [] }, futureOf("100"));
     await runService(sim);
-    expect([lastWritesOn(sim, "pve2")[0], copiesOn(sim, "pve2")[1]]).toEqual([second, futureOf("100")]);
+    expectCopied(sim, second);
   }));
 
-test.each([
-  ["100", 1],
-  ["101", 2],
-])("a first copy beside a newer archive of guest %s leaves %i there", (id, count) =>
+test("a first copy is sent although the other node has an archive from a wrong clock", () =>
   simulate(PAIR, async (sim) => {
     await loadPair(sim);
     await switchCopies(sim, "on");
     await backUpNow(sim);
-    placeArchive(sim, "pve2", {}, futureOf(id));
+    placeArchive(sim, "pve2", {}, "vzdump-lxc-100-2099_01_01-01_30_00.tar.gz");
     await runService(sim);
-    expect(copiesOn(sim, "pve2")).toHaveLength(count);
-  }),
-);
+    expect(copiesOn(sim, "pve2")).toHaveLength(2);
+  }));
 
 test("an interrupted copy goes on with its own archive as long as that exists", () =>
   simulate(PAIR, async (sim) => {
     await secondNight(sim);
     await interruptCopy(sim);
-    placeArchive(sim, "pve1", {}, futureOf("100"));
+    await backUpNow(sim);
     const { waiting } = await sim.run("pve1", (cluster) => findWaiting(cluster, "pve1"));
-    expect(waiting).toMatchObject([{ archive: { name: copiesOn(sim, "pve1")[0] } }]);
+    expect(waiting).toMatchObject([{ archive: { name: copiesOn(sim, "pve1").at(-2) } }]);
   }));
 
 test("an archive that a power failure has cut off is not copied, even after an interrupted copy, and the next one is", () =>
   simulate(PAIR, async (sim) => {
-    const [first] = await secondNight(sim);
+    const writes = await secondNight(sim);
     await interruptCopy(sim);
+    sim.write("100");
     await backUpNow(sim);
     placeArchive(sim, "pve1", { isCutOff: true });
-    await copyNow(sim);
-    expect(lastWritesOn(sim, "pve2")).toEqual([first]);
+    for (let run = 0; run < 2; run++) await copyNow(sim);
+    expect(lastWritesOn(sim, "pve2")).toEqual(writes);
     expect(sim.log.join()).toContain("cannot be read to its end");
     const [third = ""] = sim.write("100");
     await backUpNow(sim);
@@ -294,8 +289,8 @@ test("a copy that the owner has protected stays", () =>
   simulate(PAIR, async (sim) => {
     const writes = await secondNight(sim);
     sim.node("pve2").write(`${ARCHIVES_PATH}/${copiesOn(sim, "pve2")[0]}.protected`, "");
-    await copyNow(sim);
-    expect([lastWritesOn(sim, "pve2"), promisesIn(sim)[0]?.obstacle]).toEqual([writes, undefined]);
+    for (let night = 0; night < 9; night++) await passNight(sim);
+    expect([lastWritesOn(sim, "pve2")[0], promisesIn(sim)[0]?.obstacle]).toEqual([writes[0], undefined]);
   }));
 
 test("archives that the owner has made in tailmox's storage stay on both nodes, and the nightly ones do not", () =>
@@ -306,11 +301,12 @@ test("archives that the owner has made in tailmox's storage stay on both nodes, 
       writeLarge(node, `${base}.tar.zst`, { bytes: 1_000 });
       node.write(`${base}.log`, "INFO: Finished Backup of VM 100\n");
     }
-    await backUpNow(sim);
-    await copyNow(sim);
+    for (let night = 0; night < 9; night++) await passNight(sim);
     for (const node of sim.nodes) {
       expect(copiesOn(sim, node.name)).toEqual([
         expect.stringContaining("2020"),
+        expect.any(String),
+        expect.any(String),
         promisesIn(sim)[0]?.last?.archive ?? "",
       ]);
       expect(node.has(`${base}.tar.zst.protected`)).toBe(false);
@@ -328,7 +324,7 @@ test("after a failover, the backups go the other way, and the failed node sends 
     expect(jobsIn(sim, "pve2")["tailmox-backups"]?.vmid).toBe("100");
     await bootHome(sim);
     await copyNow(sim);
-    expect([lastWritesOn(sim, "pve1"), lastWritesOn(sim, "pve2")]).toEqual([away, away]);
+    for (const { name } of sim.nodes) expect(lastWritesOn(sim, name).slice(-1)).toEqual(away);
   }));
 
 async function slowFirstCopy(sim: Simulator, guests: Pair["guests"], mbit: number): Promise<void> {
@@ -363,7 +359,7 @@ test(
       await sim.wait(5 * 60_000);
       const newer = sim.write("101");
       await backUpNow(sim);
-      while (lastWritesOn(sim, "pve2", "101")[0] !== newer[0]) await sim.wait(10_000);
+      while (lastWritesOn(sim, "pve2", "101").at(-1) !== newer[0]) await sim.wait(10_000);
       expect(copiesOn(sim, "pve2", "100")).toEqual([]);
       await sim.wait(30_000);
       expect(isActive(sim.node("pve1"), COPIES_UNIT)).toBe(true);

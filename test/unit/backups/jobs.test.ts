@@ -78,7 +78,7 @@ test.each<[string, Pair]>([
     await passNight(sim);
     sim.write("100");
     expect([await setUpBackups(sim), await problemsIn(sim)]).toEqual(["done", []]);
-    expect([lastWritesOn(sim, "pve1"), lastWritesOn(sim, "pve2")]).toEqual([saved, saved]);
+    for (const { name } of sim.nodes) expect(lastWritesOn(sim, name).slice(-1)).toEqual(saved);
     await cutPower(sim);
     await sim.run("pve2", failOverAll);
     expect(lastWrites(sim, "pve2")).toEqual(saved);
@@ -195,7 +195,7 @@ test("the archives of the owner's job at home are copied, and neither they nor t
     const saved = sim.write("100");
     await passNight(sim);
     expect([pve1.read(JOBS), pve1.find("/mnt/pve/nas/dump").length]).toEqual([ownersJob("nas"), 2]);
-    expect([copiesOn(sim, "pve1"), lastWritesOn(sim, "pve2")]).toEqual([[], saved]);
+    expect([copiesOn(sim, "pve1"), lastWritesOn(sim, "pve2").slice(-1)]).toEqual([[], saved]);
     sim.devices.splice(0);
     expect(await problemsIn(sim)).toMatchObject([{ what: "the backups in nas cannot be listed on pve1" }]);
   }));

@@ -35,7 +35,9 @@ import {
 
 /** They have 40 and 4 GiB of data. */
 const guests = { 100: container("100", 100), 101: container("101", 10) };
-const idsOn = (sim: Simulator, node: string) => copiesOn(sim, node).map((name) => name.split("-")[2]);
+const idsOn = (sim: Simulator, node: string) => [
+  ...new Set(copiesOn(sim, node).map((name) => name.split("-")[2])),
+];
 
 function use(sim: Simulator, node: string, gib: number): void {
   const root = sim.node(node).fileSystems.get("/var/lib/vz");
@@ -116,12 +118,14 @@ test("a guest that could not be renewed at the other site is not copied, and set
     ]);
     expect(rootPeakOf(sim, "pve2")).toBeLessThan(0.1);
 
-    // df knows nothing of this.
+    // df knows nothing of this. The older archives give way to it first.
+    fillThinPool(sim.node("pve2"), { data: 0.87 });
+    await sim.applySettings();
     fillThinPool(sim.node("pve2"), { data: 0.87 });
     const [large, small] = [lastWritesOn(sim, "pve2"), sim.write("101")];
     sim.write("100");
     await passNight(sim);
-    expect([lastWritesOn(sim, "pve2"), lastWritesOn(sim, "pve2", "101")]).toEqual([large, small]);
+    expect([lastWritesOn(sim, "pve2"), lastWritesOn(sim, "pve2", "101").slice(-1)]).toEqual([large, small]);
     expect(await problemsIn(sim)).toMatchObject([{ id: "backup-copy-no-room", guest: "100" }]);
     expect(sim.node("pve2").recordOf("pve/data").peak).toBeLessThan(0.9);
   }));
@@ -210,6 +214,8 @@ test.each<Claim>([
     sim.node("pve1").write("/mnt/scratch/.keep", "");
     if (mark)
       sim.node(node).write(`${ARCHIVES_PATH}/${copiesOn(sim, node)[0]?.replace(".tar.gz", mark)}`, "");
+    if (mark === ".log")
+      sim.node(node).write(`${ARCHIVES_PATH}/${copiesOn(sim, node)[0]}.tailmox`, undefined);
     const claiming = sim.run(node, async (cluster) => {
       const { bytes } = await readRoom(cluster, cluster.here, path);
       await claimRoom(cluster, cluster.here, bytes + gib * GIB, path);
@@ -247,6 +253,29 @@ test("no other node gets the copy after a mere failure, or once the first copy h
     use(sim, "pve2", 78);
     await copyNow(sim);
     expect([idsOn(sim, "pve2"), idsOn(sim, "pve3")]).toEqual([["100"], []]);
+  }));
+
+test("the copies go to a third node once theirs has been off for more than a night", () =>
+  simulate(TRIO, async (sim) => {
+    await loadPair(sim);
+    await switchCopies(sim, "on");
+    await passNight(sim);
+    await sim.crash("pve2");
+    const newest = sim.write("100");
+    await passNight(sim);
+    expect(idsOn(sim, "pve3")).toEqual([]);
+    sim.clock.leap(6 * 60);
+    await copyNow(sim);
+    expect([lastWritesOn(sim, "pve3"), promisesIn(sim)[0]?.to]).toEqual([newest, "pve3"]);
+  }));
+
+test("a first copy does not wait for a node that is off, if another one is on", () =>
+  simulate(TRIO, async (sim) => {
+    await loadPair(sim);
+    await switchCopies(sim, "on");
+    await sim.crash("pve2");
+    await passNight(sim);
+    expect(idsOn(sim, "pve3")).toEqual(["100"]);
   }));
 
 test("a first copy goes to another node if the first one has no room", () =>

@@ -57,7 +57,10 @@ test("the commands delete an archive, a protected one and an unfinished copy", (
       const [program = "", ...words] = command.split(" ");
       await sim.exec(pve2, pve2.system, [program, ...words]);
     }
-    expect([await list(sim, "pve2"), pve2.find(COPIES_PATH)]).toEqual([[], []]);
+    expect([
+      await list(sim, "pve2"),
+      pve2.find(COPIES_PATH).filter((path) => !path.endsWith(".tailmox")),
+    ]).toEqual([[], []]);
   }));
 
 test("a volume that is not mounted does not count as empty", () =>

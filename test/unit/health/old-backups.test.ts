@@ -2,7 +2,6 @@
 
 import { expect, test } from "bun:test";
 import { ARCHIVES_PATH } from "../../../src/state/records/backup-copies.ts";
-import { BACKUP_LISTINGS_STATE } from "../../../src/state/records/backup-listings.ts";
 import { Routine } from "../../sim/days.ts";
 import { removeLarge } from "../../sim/large-files.ts";
 import { ownersJobsRun } from "../../sim/programs/archive-jobs.ts";
@@ -160,19 +159,4 @@ test("the weekly archive of a container that may not be shut down is copied, and
     expect(await viewsOf(sim)).toEqual(PROTECTED);
     await passHours(sim, 48);
     expect(await viewsOf(sim)).toEqual({ state: "behind", findings: ["backup-copy-late"] });
-  }));
-
-test("a copy from a time zone further east is not dated in the future", () =>
-  simulate(PAIR, async (sim) => {
-    await withNightlyCopy(sim);
-    const { path } = BACKUP_LISTINGS_STATE;
-    const ahead = `"timeMs":${sim.clock.now() + 2 * 3_600_000}`;
-    sim.node("pve2").write(
-      path,
-      sim
-        .node("pve2")
-        .read(path)
-        ?.replace(/"timeMs": ?\d+/g, ahead),
-    );
-    expect(await viewsOf(sim)).toEqual(PROTECTED);
   }));

@@ -19,7 +19,7 @@ test("the hook asks tailmox only before a guest's backup, and passes on its refu
   expect(hook("job-start")).toMatchObject({ status: 0, calls: [] });
   expect(hook("backup-start")).toMatchObject({
     status: 4,
-    calls: ["@PROGRAM@ copy --before-backup 100-suspend"],
+    calls: [`@PROGRAM@ copy --before-backup 100-suspend-${BASE}.tar.gz`],
   });
 });
 
@@ -48,9 +48,8 @@ test.each(["backup-start", "backup-end", "backup-abort"])(
   },
 );
 
-test("an archive is the owner's unless its log shows the hook, or a retention of one archive", () => {
+test("the list has the logs without a retention of one archive, and the labels", () => {
   const logs = [
-    hook("backup-start").stdout,
     "prune older backups with retention: keep-last=1\n",
     "prune older backups with retention: keep-last=14\n",
     "Finished Backup of VM 100\n",
@@ -58,8 +57,13 @@ test("an archive is the owner's unless its log shows the hook, or a retention of
   const files = Object.fromEntries(
     logs.map((text, day) => [`dump/vzdump-${day}.log`, `2026-01-06 01:30:02 INFO: ${text}`]),
   );
+  files["dump/vzdump-3.tar.tailmox"] = '{"serial":1}\n';
   const { stdout } = runScript("storage-tools/rsync/list-archives.sh", ["dump"], { files });
-  expect(stdout.match(/^dump.*/gm)?.sort()).toEqual(["dump/vzdump-2.log", "dump/vzdump-3.log"]);
+  expect(stdout.match(/^dump.*/gm)?.sort()).toEqual([
+    "dump/vzdump-1.log",
+    "dump/vzdump-2.log",
+    'dump/vzdump-3.tar.tailmox:{"serial":1}',
+  ]);
 });
 
 test.each(["tar", "tar.gz"])(
