@@ -14,6 +14,7 @@ import { savedDisks } from "../pve/guests/backup-target.ts";
 import { sizeOf } from "../pve/guests/config.ts";
 import { readSetups } from "../pve/guests/guest.ts";
 import { allowsContent, isAvailableOn } from "../pve/guests/storage.ts";
+import { GUEST_DISKS } from "../pve/traits/content-types.ts";
 import { type Claim, decideSpace, type Pool } from "../space/decide.ts";
 import {
   ARCHIVES_PATH,
@@ -82,7 +83,7 @@ async function findCrowding(cluster: Cluster, received: readonly BackupCopy[]): 
     (one) =>
       setting(one, "path") === "/var/lib/vz" &&
       isAvailableOn(one, node) &&
-      (allowsContent(one, "images") || allowsContent(one, "rootdir")),
+      GUEST_DISKS.some((content) => allowsContent(one, content)),
   );
   const ofGuests = pool ? pool.space : hasGuestsOnRoot ? space : undefined;
   const claims: [Pool, Claim][] = [[space, { purpose: "older archives" }]];

@@ -6,6 +6,7 @@ import { ownersJobsRun, timeZones } from "../../sim/programs/archive-jobs.ts";
 import { editConfig } from "../../sim/programs/guest-tasks.ts";
 import { moveConfig } from "../../sim/programs/guests.ts";
 import { type Simulator, simulate } from "../../sim/simulator.ts";
+import { STORAGES } from "../../sim/storage-config.ts";
 import { fillThinPool } from "../../sim/thin-pools.ts";
 import { cutPower, failOverAll, lastWrites } from "../failover/from-backup/two-homes.ts";
 import { errorOf, failing } from "../failover/on-simulator.ts";
@@ -260,6 +261,17 @@ test("older archives give way when their file system fills up, the oldest first,
     const newest = await night(sim);
     await sim.applySettings();
     expect([lastWritesOn(sim, "pve2"), await problemsIn(sim)]).toEqual([[newest], []]);
+  }));
+
+test("older archives also leave room for guests on a storage with the content types of Proxmox VE 9.3", () =>
+  simulate(PAIR, async (sim) => {
+    const writes = [await firstNight(sim), ...(await nights(sim, 2))];
+    const pve2 = sim.node("pve2");
+    pve2.write(STORAGES, pve2.read(STORAGES)?.replace("backup,images,rootdir", "backup,vm-vol,ct-vol"));
+    const root = pve2.fileSystems.get("/var/lib/vz");
+    if (root) root.otherBytes += 42 * GIB;
+    await sim.applySettings();
+    expect(lastWritesOn(sim, "pve2")).toEqual(writes.slice(1));
   }));
 
 test("in a thin pool, older archives leave the room that a failover needs", () =>
