@@ -74,8 +74,10 @@ export async function previewCopies(
           `!! No backup is made of ${named(blocked)}, because freezing a container with FUSE can hang it. ${stopAdvice(blocked)}`,
         ]
       : []),
-    "A guest that is restored from such a copy loses what it has written since its backup, which can be a day or more. " +
-      `Later guests without a replica are added automatically, unless they have the Proxmox tag ${NO_BACKUP_TAG}.`,
+    sized.length > 0
+      ? "A guest that is restored from such a copy loses what it has written since its backup, which can be a day or more. " +
+        `Later guests without a replica are added automatically, unless they have the Proxmox tag ${NO_BACKUP_TAG}.`
+      : `A later guest without a replica is backed up every night, and its archive is sent to another site, unless it has the Proxmox tag ${NO_BACKUP_TAG}.`,
   ];
   return { lines, volumeSteps: spaces.flatMap((one) => one.volumeSteps) };
 }

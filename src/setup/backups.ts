@@ -5,6 +5,7 @@
 
 import { type Outlook, type PlannedBackup, planBackups, previewCopies } from "../backups/index.ts";
 import { type ClusterFacts, readClusterFacts } from "../cluster/guests/cluster-facts.ts";
+import { canReplicate } from "../cluster/storages/kinds.ts";
 import { backingOf, isAtSiteOf } from "../cluster/storages/locate.ts";
 import { formatGuests, wrap } from "../format.ts";
 import { quote } from "../host/ssh.ts";
@@ -23,10 +24,18 @@ import { atOneSite, type Facts, type Protected, type Setup, type Stage, type Sta
 export const backupsStage: Stage = {
   id: "backups",
   title: "Protection by backups",
+  outcome: () => "give a later guest without a replica a nightly backup at another site",
+  covers: ["store-settings"],
+  // While no guest needs a backup, the stage only completes what replication promises, and is not worth a question.
+  joinsPlan: async (setup, facts, planned) =>
+    planned.includes(replicationStage) &&
+    (await leavesOutLaterGuests(setup, facts)) &&
+    (await copiedAmong(setup, facts)).length === 0,
   async inspect(facts, setup) {
     const copied = await copiedAmong(setup, facts);
     const needingBackup = await withoutReplica(facts, copied);
-    if (needingBackup.length === 0) {
+    const offer = await reasonToOffer(setup, facts, copied);
+    if (needingBackup.length === 0 && !offer) {
       const isPartial = (await facts.guests()).some(
         ({ protection }) => protection.replica?.step === "partial-replica",
       );
@@ -35,11 +44,7 @@ export const backupsStage: Stage = {
     }
     const lacking = needingBackup.filter(isUnprotected);
     const lost = `${formatGuests(idsOf(lacking))} would be lost with ${homesOf(lacking)}`;
-    const offer = facts.settings.get(BACKUP_COPIES)
-      ? "the archives need a thin volume"
-      : "your backup job is not daily";
-    if (await hasOffer(setup, facts, copied))
-      return { state: "missing", detail: lacking.length > 0 ? lost : offer };
+    if (offer) return { state: "missing", detail: lacking.length > 0 ? lost : offer };
     if (lacking.length === 0)
       return { state: "done", detail: `a failover restores ${formatGuests(idsOf(needingBackup))}` };
     if (!lacking.every((one) => isAmong(copied, one))) return { state: "missing", detail: lost };
@@ -47,8 +52,8 @@ export const backupsStage: Stage = {
   },
   async run(setup, facts) {
     const copied = await copiedAmong(setup, facts);
-    if (await hasOffer(setup, facts, copied))
-      await offerCopies(setup, facts, copied, outlookOf(setup, facts));
+    const offer = await reasonToOffer(setup, facts, copied);
+    if (offer) await offerCopies(setup, facts, copied, outlookOf(setup, facts));
     const config = await setup.cluster.config();
     // A dry run has just shown the plan that gives these guests a replica.
     const getsReplica = (guest: Protected) =>
@@ -59,13 +64,18 @@ export const backupsStage: Stage = {
       (one) => isUnprotected(one) && !getsReplica(one),
     );
     const uncovered = lacking.filter((one) => !isAmong(copied, one));
-    if (uncovered.length > 0 || copied.length === 0)
+    if (uncovered.length > 0 || (copied.length === 0 && !offer))
       setup.say("A guest without a replica needs a backup at another site for a failover.");
     if (lacking.length === 0) return;
     const cluster = await readClusterFacts(setup.cluster.here);
     for (const [node, own] of Map.groupBy(uncovered, ({ node }) => node))
       setup.say("", ...adviceFor(cluster, node, idsOf(own)));
-    if (uncovered.length > 0 && facts.settings.get(BACKUP_COPIES) === undefined && !atOneSite(facts))
+    if (
+      uncovered.length > 0 &&
+      facts.settings.get(BACKUP_COPIES) === undefined &&
+      !offer &&
+      !atOneSite(facts)
+    )
       setup.say(
         "",
         "Or let tailmox make nightly backups and copy them there:",
@@ -103,16 +113,31 @@ function isAmong(copied: readonly PlannedBackup[], { guest: id }: Protected): bo
 }
 
 /** Guests that all have a backup at another site need nothing, however it got there, unless their job is not daily. */
-async function hasOffer(
-  { cluster }: Setup,
+async function reasonToOffer(
+  setup: Setup,
   facts: Facts,
   copied: readonly PlannedBackup[],
-): Promise<boolean> {
-  if (copied.length === 0) return false;
-  if (facts.settings.get(BACKUP_COPIES))
-    return (await previewCopies(cluster, facts.settings, copied)).volumeSteps.length > 0;
-  if (copied.some(({ plan }) => plan.step === "back-up" && plan.rareJob)) return true;
-  return (await facts.guests()).some((one) => isAmong(copied, one) && isUnprotected(one));
+): Promise<string | undefined> {
+  if (facts.settings.get(BACKUP_COPIES)) {
+    const preview =
+      copied.length > 0 ? await previewCopies(setup.cluster, facts.settings, copied) : undefined;
+    return preview?.volumeSteps.length ? "the archives need a thin volume" : undefined;
+  }
+  if (copied.some(({ plan }) => plan.step === "back-up" && plan.rareJob))
+    return "your backup job is not daily";
+  if ((await facts.guests()).some((one) => isAmong(copied, one) && isUnprotected(one)))
+    return "a guest has no backup at another site";
+  return (await leavesOutLaterGuests(setup, facts))
+    ? "a later guest without a replica would get none"
+    : undefined;
+}
+
+/** An owner who lets tailmox protect every guest also means the later ones that cannot have a replica. */
+async function leavesOutLaterGuests(setup: Setup, facts: Facts): Promise<boolean> {
+  if (facts.settings.get(BACKUP_COPIES) !== undefined || atOneSite(facts)) return false;
+  if (facts.settings.get(AUTO_REPLICATE) || outlookOf(setup, facts).replicatesAll) return true;
+  // Where replication is impossible, the owner has had no occasion to choose it.
+  return !setup.options.yes && !canReplicate(await setup.cluster.config());
 }
 
 function whileWaiting(lacking: readonly PlannedBackup[]): StageState {

@@ -16,7 +16,7 @@ import { primarySiteStage } from "./primary-site.ts";
 import { qdeviceStage } from "./qdevice.ts";
 import { replicationStage } from "./replication.ts";
 import { restorePointsStage, scheduledTestsStage, sitesStage, startStage } from "./settings.ts";
-import { type Facts, readFacts, type Setup, type Stage, type StageState } from "./stage.ts";
+import { asDryRun, type Facts, readFacts, type Setup, type Stage, type StageState } from "./stage.ts";
 import { testStage } from "./test-failover.ts";
 import { limitStage } from "./transfer-limit.ts";
 
@@ -120,9 +120,11 @@ async function runWithOnePlan(
   const facts = await readFacts(cluster);
   let setup = given;
   const previews = new Map<Stage, Preview>();
-  for (const stage of chosen.filter((one) => one !== sitesStage && one.offer !== undefined)) {
+  for (const stage of chosen.filter((one) => one !== sitesStage)) {
     if (stage === primarySiteStage && setup.options.qdevice) continue;
     await attempt(stage, setup, failures, async () => {
+      const isInPlan = stage.offer ?? (await stage.joinsPlan?.(asDryRun(setup), facts, [...previews.keys()]));
+      if (!isInPlan) return;
       const answers = stage.prepare ? await stage.prepare(setup, facts, guide) : {};
       if (!answers) return;
       const answered = { ...setup, options: { ...setup.options, ...answers } };

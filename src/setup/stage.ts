@@ -26,6 +26,8 @@ export interface Stage {
   readonly offer?: string;
   /** Whether it is selected in that list at first. The default is whenever it is missing. */
   isRecommended?(setup: Setup): boolean | Promise<boolean>;
+  /** Whether a stage without an `offer` follows the `planned` ones in the common plan. It gets a dry run's setup. */
+  joinsPlan?(setup: Setup, facts: Facts, planned: readonly Stage[]): Promise<boolean>;
   /** Its line in the common plan. It stands for the steps with the codes in `covers`. */
   outcome?(setup: Setup): string | Promise<string>;
   readonly covers?: readonly StepCode[];

@@ -60,6 +60,47 @@ test("an owner who declines replication is offered backups, from which the guest
     expect(lastWrites(sim, "pve2")).toEqual(saved);
   }));
 
+const IN_DIRECTORY = {
+  kind: "ct",
+  disks: [],
+  config: "rootfs: local:200/vm-200-disk-0.raw,size=1G\n",
+} as const;
+
+test.each([
+  ["Enter", true],
+  ["--yes", false],
+])("after a setup with %s in which every guest got a replica, a later one gets a backup", (_, hasTerminal) =>
+  simulate(PAIR, async (sim) => {
+    await loadPair(sim, THIN);
+    const guide = owner(sim);
+    const states = await runSetup(sim, { ...only("replication", "backups"), ...(hasTerminal && { guide }) });
+    expect([states.backups, promised(sim)]).toEqual(["not needed", []]);
+    expect(said(sim)).toContain("A later guest without a replica is backed up every night");
+    expect(guide.asked.filter((one) => one.startsWith("Protection by backups"))).toEqual([]);
+    await sim.addGuest("200", IN_DIRECTORY);
+    await sim.applySettings();
+    expect(promised(sim)).toEqual(["200"]);
+  }),
+);
+
+test("a cluster that already replicates is offered backups for later guests, unless they are switched off", () =>
+  simulate(PAIR, async (sim) => {
+    await loadPair(sim, THIN);
+    await runSetup(sim, only("replication"));
+    expect(await setUpBackups(sim, { guide: owner(sim, [/Continue/, "no"]) })).toBe("missing");
+    await switchCopies(sim, "off");
+    expect(await setUpBackups(sim)).toBe("not needed");
+  }));
+
+test("hosts that cannot replicate, and have no guests yet, back up their first one", () =>
+  simulate(PAIR, async (sim) => {
+    await loadPair(sim, { guests: {} });
+    await setUpBackups(sim, { guide: owner(sim) });
+    await sim.addGuest("200", IN_DIRECTORY);
+    await sim.applySettings();
+    expect(promised(sim)).toEqual(["200"]);
+  }));
+
 test("a script that skips replication gets only advice, and following that gives the backup", () =>
   simulate(PAIR, async (sim) => {
     await loadPair(sim, THIN);
