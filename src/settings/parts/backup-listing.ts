@@ -54,7 +54,9 @@ function dependentGuests(facts: ClusterFacts, node: string): string[] {
   return [...facts.homes].flatMap(([id, home]) => {
     const isOffsite = (name: string) => isSameSite(facts.settings, home, name) === false;
     const hasReplica = jobs.get(id)?.some(({ target }) => isOffsite(target) || !isOffsite(node));
-    return home === node || hasReplica || isTestVmid(id) ? [] : id;
+    // A guest keeps its job when its system disk moves into a directory, but the replica is then of no use.
+    const isBackedUp = facts.backupCopies.some(({ guest }) => guest === id);
+    return home === node || (hasReplica && !isBackedUp) || isTestVmid(id) ? [] : id;
   });
 }
 

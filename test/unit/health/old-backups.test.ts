@@ -2,6 +2,7 @@
 
 import { expect, test } from "bun:test";
 import { ARCHIVES_PATH } from "../../../src/state/records/backup-copies.ts";
+import { runAdvice } from "../../sim/advice.ts";
 import { Routine } from "../../sim/days.ts";
 import { removeLarge } from "../../sim/large-files.ts";
 import { ownersJobsRun } from "../../sim/programs/archive-jobs.ts";
@@ -14,13 +15,18 @@ import {
   copiesOn,
   copyNow,
   jobsIn,
+  LOCAL,
   loadPair,
+  ONLY_BACKUPS,
   PAIR,
   setUpBackups,
   switchCopies,
+  thinOn,
 } from "../backups/pair.ts";
 import { setServer } from "../failover/from-backup/two-homes.ts";
+import { untilSynced } from "../replication/simulated.ts";
 import { passNight } from "../setup/home-story.ts";
+import { runSetup } from "../setup/simulated.ts";
 import { dashboardOn, statusOn } from "./figures/stories.ts";
 
 const JOBS = "/etc/pve/jobs.cfg";
@@ -70,6 +76,33 @@ test("a container that has lost the tag for its shutdown raises an alert, until 
     expect((await viewsOf(sim)).state).not.toBe("protected");
     await passNight(sim);
     await sim.applySettings();
+    expect(await viewsOf(sim)).toEqual(PROTECTED);
+  }));
+
+test("a container that is given FUSE raises an alert when its last backup is out of date", () =>
+  simulate(PAIR, async (sim) => {
+    await loadPair(sim);
+    await switchCopies(sim, "on");
+    await passNight(sim);
+    editConfig(sim.node("pve1"), "100", { features: "fuse=1" });
+    await sim.applySettings();
+    await passHours(sim, 48);
+    expect(await viewsOf(sim)).toEqual({ state: "behind", findings: ["backup-late"] });
+  }));
+
+test("the backups count after the disk of a replicated guest has moved into a directory", () =>
+  simulate(PAIR, async (sim) => {
+    await loadPair(sim, {
+      storages: LOCAL + thinOn("pve1,pve2"),
+      guests: { 100: "name: house\nmemory: 512\nonboot: 1\nscsi0: local-lvm:vm-100-disk-0,size=6G\n" },
+    });
+    await runSetup(sim, { skip: ONLY_BACKUPS.skip.filter((id) => id !== "replication") });
+    await untilSynced(sim);
+    await runAdvice(sim, "on pve1: qm disk move 100 scsi0 local --delete 1");
+    await sim.applySettings();
+    await passNight(sim);
+    await sim.applySettings();
+    expect(copiesOn(sim, "pve2")).toHaveLength(1);
     expect(await viewsOf(sim)).toEqual(PROTECTED);
   }));
 
