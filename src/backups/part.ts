@@ -22,6 +22,7 @@ import {
 } from "../parts/runner.ts";
 import { readPveFile } from "../pve/files/pve-files.ts";
 import { editPveFile } from "../pve/files/write.ts";
+import { VZDUMP_CONF } from "../pve/guests/storage-names.ts";
 import { ATTEMPTS_STATE } from "../state/records/attempts.ts";
 import {
   ARCHIVES_PATH,
@@ -41,6 +42,7 @@ import {
 } from "../storage/archives/jobs.ts";
 import { lacksArchiveVolume } from "../storage/thin/archive-volume.ts";
 import hookScript from "./backup-hook.sh" with { type: "text" };
+import { exclusionProblems } from "./exclusions.ts";
 import { previewCopies } from "./preview.ts";
 import { lockProblems, problemsOf } from "./problems.ts";
 import { editCopies, isAtHome, isSamePromise, planBackups, readCopies } from "./promises.ts";
@@ -77,6 +79,7 @@ export const backupCopiesPart: Part = {
     const isOthers = ({ guest, from }: BackupCopy) => isOn && from !== node && homes.get(guest) === from;
     const own = planned.flatMap(({ copy }) => copy ?? []);
     const wanted = [...stored.filter(isOthers), ...own];
+    const defaults = (own.length > 0 && (await here.text(VZDUMP_CONF))) || "";
     const steps: PartStep[] = [];
     if (isOn && hook !== HOOK) steps.push(WRITE_HOOK);
     if (wanted.length > 0)
@@ -93,6 +96,7 @@ export const backupCopiesPart: Part = {
     const problems = [
       ...problemsOf(node, planned, unreadable, isUsed && (await lacksArchiveVolume(here))),
       ...(await lockProblems(here, planned)),
+      ...exclusionProblems(node, planned, defaults),
     ];
     const starts = steps.length > 0 ? [] : await startSteps(cluster, waiting);
     const upkeep = isOn ? await upkeepSteps(cluster, receivedBy(node, wanted)) : [];

@@ -3,11 +3,12 @@
 import { dirname } from "node:path/posix";
 import type { Cluster } from "../cluster/cluster.ts";
 import { obstacleOf, reasonOf } from "../errors.ts";
-import { formatGuests, listed, longTime, size } from "../format.ts";
+import { capitalized, formatGuests, listed, longTime, size } from "../format.ts";
 import { clock } from "../host/clock.ts";
 import type { Step } from "../host/step.ts";
 import { savedDisks } from "../pve/guests/backup-target.ts";
 import { disksOf } from "../pve/guests/config.ts";
+import { VZDUMP_CONF } from "../pve/guests/storage-names.ts";
 import { longestPauseMs } from "../pve/replication/schedule.ts";
 import { onlineNode } from "../quorum/splits/online.ts";
 import { isDaily } from "../replica-plan/backup-age.ts";
@@ -30,6 +31,7 @@ import { listArchives, totalBytes } from "../storage-tools/rsync/archives.ts";
 import { sendsDifference } from "../storage-tools/rsync/rsync.ts";
 import { readRoom } from "./claim-space.ts";
 import { ownRate } from "./copy.ts";
+import { exclusionProblems } from "./exclusions.ts";
 import { stopAdvice } from "./problems.ts";
 import type { PlannedBackup } from "./promises.ts";
 
@@ -63,12 +65,18 @@ export async function previewCopies(
   const spaces = await Promise.all(nodes.map((name) => spaceOn(cluster, name, sized)));
   const routes = [...Map.groupBy(sized, ({ copy }) => `${copy.from} ${copy.to}`).values()];
   const blocked = planned.filter(({ plan }) => plan.step === "blocked");
+  const homes = await Promise.all(
+    [...Map.groupBy(sized, ({ copy }) => copy.from)].map(([name, own]) => readHome(cluster, name, own)),
+  );
   const lines = [
     ...jobLines(sized),
     ...(await Promise.all(routes.map((own) => trafficOf(cluster, settings, own)))).flat(),
     ...spaces.flatMap((one) => one.lines),
     ...unknown,
     ...sized.flatMap(omittedFrom),
+    ...homes.flatMap(({ name, own, defaults }) =>
+      exclusionProblems(name, own, defaults).map(({ what, fix }) => `!! ${capitalized(what)}. ${fix}`),
+    ),
     ...(blocked.length > 0
       ? [
           `!! No backup is made of ${named(blocked)}, because freezing a container with FUSE can hang it. ${stopAdvice(blocked)}`,
@@ -80,6 +88,20 @@ export async function previewCopies(
       : `A later guest without a replica is backed up every night, and its archive is sent to another site, unless it has the Proxmox tag ${NO_BACKUP_TAG}.`,
   ];
   return { lines, volumeSteps: spaces.flatMap((one) => one.volumeSteps) };
+}
+
+/** A node whose guests get a copy. */
+interface Home {
+  readonly name: string;
+  readonly own: readonly Sized[];
+  /** The text of its vzdump.conf. */
+  readonly defaults: string;
+}
+
+/** If the node does not answer, the plan already says that its guests could not be measured. */
+async function readHome(cluster: Cluster, name: string, own: readonly Sized[]): Promise<Home> {
+  const node = await onlineNode(cluster, name);
+  return { name, own, defaults: (await node?.text(VZDUMP_CONF)) ?? "" };
 }
 
 function named(some: readonly PlannedBackup[]): string {

@@ -11,6 +11,8 @@ export interface BackupJob {
   /** It is undefined for a line of vzdump.cron, whose ID changes with the file. */
   readonly id: string | undefined;
   readonly options: ReadonlyMap<string, string>;
+  /** The values of `exclude-path`, of which `options` has only the last. */
+  readonly excluded: readonly string[];
   /** Whether it selects the guest, regardless of the guest's node. */
   selects(guest: string): boolean;
 }
@@ -33,6 +35,7 @@ export function parseBackupJobs(jobs: string, cron: string, users: string): Back
         : `the backup job for ${setting(job, "schedule")} in vzdump.cron`,
       id: job.id || undefined,
       options: new Map(job.settings),
+      excluded: job.settings.flatMap(([key, value]) => (key === "exclude-path" ? value : [])),
       selects: selectorOf(job, users),
     }));
 }

@@ -37,7 +37,7 @@ interface Case {
 function planOf({ config, files, job, awaitsReplica = false }: Case): string {
   const all = { ...FILES, ...files };
   const jobs = (job ? [job] : []).map(([storage, schedule = "02:00"]) => ({
-    ...{ title: "backup job mine", id: "mine", selects: () => true },
+    ...{ title: "backup job mine", id: "mine", excluded: [], selects: () => true },
     options: new Map(Object.entries({ storage, schedule })),
   }));
   const plan = planBackup(guestOf(config, all), jobs, {
