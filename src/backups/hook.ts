@@ -12,6 +12,7 @@ import { readDataBytes } from "../storage/archives/space.ts";
 import { type Archive, parseArchiveName } from "../storage-tools/rsync/archives.ts";
 import { claimRoom, readRoom } from "./claim-space.ts";
 import { adoptArchives, isOfGuest, labelAsNewest, stayOf } from "./labels.ts";
+import { assertOnTime } from "./late-start.ts";
 import { editCopies, isAtHome, isSamePromise, planBackups, recordObstacle, updateCopy } from "./promises.ts";
 import { deleteArchive, surplusAmong } from "./retention.ts";
 
@@ -40,6 +41,8 @@ export async function admitBackup(cluster: Cluster, task = ""): Promise<void> {
     all.some((one) => isSamePromise(one, copy)) ? all : [...all.filter((one) => one.guest !== id), copy],
   );
   const error = await obstacleOf(async () => {
+    if (mode === "stop" && copy.stops && (await cluster.guests.isRunning(cluster.here, guest)))
+      await assertOnTime(cluster.here, copy);
     await makeRoom(cluster, guest, mode === "suspend" && guest.tool === "pct");
     await prepareArchives(cluster.here, guest, copy, name.join("-"));
   });

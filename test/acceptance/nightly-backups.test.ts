@@ -1,5 +1,6 @@
 import { expect } from "bun:test";
 import { loginServer } from "../../lab/tailnet/login-server.ts";
+import { scheduledStartMs } from "../../src/backups/late-start.ts";
 import { parseState } from "../../src/host/state-file.ts";
 import {
   ARCHIVES_PATH,
@@ -86,6 +87,11 @@ async function passNight(hosts: DefaultHosts): Promise<void> {
   const log = await runJobs(hosts, "first", "tailmox-backups");
   expect(log).toContain("backup mode: suspend");
   expect(log).toEndWith("TASK OK\n");
+  // The hook reads this file to tell a late run from "Run now". The scheduler may have closed it by now.
+  const state = await sh(hosts, "first", "cat /var/lib/pve-manager/jobs/vzdump-tailmox-backups.json");
+  const [, start = ""] = /"upid":"UPID:(?:[^:]+:){3}(\w+):vzdump:/.exec(state) ?? [];
+  expect(state).toMatch(/"state":"(?:started|stopped)"/);
+  expect(scheduledStartMs(state.replace('"stopped"', '"started"'))).toBe(1000 * Number.parseInt(start, 16));
 }
 
 /** Returns what the VM's and the container's copy have sent. */

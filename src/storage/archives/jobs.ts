@@ -20,6 +20,8 @@ import { JOB_OPTIONS } from "../../storage-tools/rsync/rsync.ts";
 
 export const JOBS_CFG = "/etc/pve/jobs.cfg";
 
+export const STOP_JOB = "tailmox-backups-stop";
+
 /** A job has one mode. A backup that stops its guest is not made up for during the day, and does not queue behind the others. */
 const JOBS = [
   {
@@ -27,7 +29,7 @@ const JOBS = [
     stops: false,
     first: { schedule: "01:30", "repeat-missed": "1", lockwait: "720" },
   },
-  { id: "tailmox-backups-stop", stops: true, first: { schedule: "01:00" } },
+  { id: STOP_JOB, stops: true, first: { schedule: "01:00" } },
 ] as const;
 
 /** Only root can give a job a script, so nobody else can make one of their jobs look like ours. */

@@ -26,6 +26,7 @@ export const ownersJobsRun = new WeakSet<World>();
 /** How many hours a node's zone is ahead of UTC. It changes only the names of archives, and how the node reads them. */
 export const timeZones = new WeakMap<SimNode, number>();
 const lastRuns = new WeakMap<SimNode, Map<string, number>>();
+const wasWithoutQuorum = new WeakSet<SimNode>();
 const nodeLock = () => ({ isHeld: false });
 
 export const isBackingUp = (node: SimNode) => node.remember(nodeLock).isHeld;
@@ -36,16 +37,36 @@ const jobsOn = ({ db }: SimNode) =>
 /** pvescheduler looks once a minute, and only with quorum. */
 export function tick(node: SimNode): void {
   const { world } = node;
-  if (!world.isTickOf(60_000) || !node.canWrite) return;
+  if (!world.isTickOf(60_000)) return;
+  const isPutOff = wasWithoutQuorum.delete(node);
+  if (!node.canWrite) {
+    wasWithoutQuorum.add(node);
+    return;
+  }
   for (const job of jobsOn(node).filter((one) => setting(one, "script") || ownersJobsRun.has(world))) {
     const runs = lastRuns.get(node) ?? new Map<string, number>();
     lastRuns.set(node, runs);
     const known = runs.get(job.id) ?? world.clock.now();
     const lastMs = isOn(job, "repeat-missed") ? known : Math.max(known, node.bootedMs);
-    const isDue = nextRunMs(setting(job, "schedule") ?? "", lastMs) <= world.clock.now();
+    const dueMs = nextRunMs(setting(job, "schedule") ?? "", lastMs);
+    const isDue = dueMs <= world.clock.now();
     runs.set(job.id, isDue ? world.clock.now() : lastMs);
-    if (isDue && setting(job, "enabled") !== "0") runJobNow(node, job.id);
+    const starts = isDue && setting(job, "enabled") !== "0";
+    // A run over whose time the clock has leapt counts as punctual.
+    if (setting(job, "mode") === "stop")
+      recordState(node, job.id, starts && (isPutOff ? world.clock.now() : dueMs));
+    if (starts) runJobNow(node, job.id);
   }
+}
+
+/** The scheduler's record of a run, which it closes in its next round after the task has ended. */
+function recordState(node: SimNode, id: string, startMs: number | false): void {
+  if (isActive(node, `vzdump-${id}.service`)) return;
+  const path = `/var/lib/pve-manager/jobs/vzdump-${id}.json`;
+  if (startMs !== false) {
+    const upid = `UPID:${node.name}:00000001:00000001:${Math.floor(startMs / 1000).toString(16)}:vzdump::root@pam:`;
+    node.write(path, JSON.stringify({ state: "started", upid }));
+  } else if (node.read(path)?.includes("started")) node.write(path, '{"state":"stopped"}');
 }
 
 /** "Run now" under Datacenter > Backup. */

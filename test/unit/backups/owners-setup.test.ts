@@ -1,8 +1,19 @@
 /** How tailmox's backups get along with the owner's own jobs, defaults and nights. */
 
 import { expect, test } from "bun:test";
+import { untilIdle } from "../../sim/days.ts";
 import { type Simulator, simulate } from "../../sim/simulator.ts";
-import { container, loadPair, PAIR, problemsIn, setUpBackups } from "./pair.ts";
+import { passNight } from "../setup/home-story.ts";
+import {
+  backUpNow,
+  container,
+  loadPair,
+  PAIR,
+  problemsIn,
+  promisesIn,
+  setUpBackups,
+  switchCopies,
+} from "./pair.ts";
 
 const JOBS = "/etc/pve/jobs.cfg";
 const DEFAULTS = "/etc/vzdump.conf";
@@ -35,4 +46,24 @@ test("they also name what the owner's job excludes, if its archives are copied",
     await setUpBackups(sim);
     expect(said(sim)).toContain("lack /srv and /opt, which your backup job own excludes");
     expect(await problemsIn(sim)).toMatchObject([{ id: "backup-incomplete", guests: ["100"] }]);
+  }));
+
+test('a run that has waited for quorum until the afternoon shuts no guest down, but "Run now" does', () =>
+  simulate({ ...PAIR, qdevice: false }, async (sim) => {
+    await loadPair(sim, { guests: { 100: container("100", 4, "tags: tailmox-backup-stop\n") } });
+    await switchCopies(sim, "on");
+    await passNight(sim);
+    await sim.crash("pve2");
+    await sim.wait(120_000);
+    sim.clock.leap(36 * 60);
+    await sim.boot("pve2");
+    await sim.wait(120_000);
+    await untilIdle(sim);
+    expect(sim.logged(/in the mode stop/)).toHaveLength(1);
+    expect(sim.logged(/vzdump 100 failed/)).toHaveLength(1);
+    expect(promisesIn(sim)[0]?.obstacle?.reason).toContain("was not shut down for its backup");
+    await sim.wait(60_000);
+    await backUpNow(sim, "tailmox-backups-stop");
+    expect(sim.logged(/in the mode stop/)).toHaveLength(2);
+    expect([promisesIn(sim)[0]?.obstacle, sim.runningOn("100")]).toEqual([undefined, ["pve1"]]);
   }));
