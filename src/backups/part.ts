@@ -43,6 +43,7 @@ import {
 import { lacksArchiveVolume } from "../storage/thin/archive-volume.ts";
 import hookScript from "./backup-hook.sh" with { type: "text" };
 import { exclusionProblems } from "./exclusions.ts";
+import { blockingProblems, laterStart, readOtherJobs } from "./other-jobs.ts";
 import { previewCopies } from "./preview.ts";
 import { lockProblems, problemsOf } from "./problems.ts";
 import { editCopies, isAtHome, isSamePromise, planBackups, readCopies } from "./promises.ts";
@@ -80,6 +81,9 @@ export const backupCopiesPart: Part = {
     const own = planned.flatMap(({ copy }) => copy ?? []);
     const wanted = [...stored.filter(isOthers), ...own];
     const defaults = (own.length > 0 && (await here.text(VZDUMP_CONF))) || "";
+    const made = own.filter(({ storage }) => storage === COPIES_STORAGE);
+    const others = made.length > 0 ? await readOtherJobs(cluster, node, defaults) : [];
+    const start = laterStart(planned, others);
     const steps: PartStep[] = [];
     if (isOn && hook !== HOOK) steps.push(WRITE_HOOK);
     if (wanted.length > 0)
@@ -88,7 +92,10 @@ export const backupCopiesPart: Part = {
       );
     if (!Bun.deepEquals(byGuest(wanted), byGuest(stored))) steps.push(recordStep(cluster, own, isOthers));
     const inJobs = isOn ? [...wanted, ...(await justMoved(cluster, wanted))] : [];
-    steps.push(...(await jobSteps(cluster, inJobs)), ...(await discardSteps(here, receivedBy(node, wanted))));
+    steps.push(
+      ...(await jobSteps(cluster, inJobs, start)),
+      ...(await discardSteps(here, receivedBy(node, wanted))),
+    );
     if (!isOn && hook !== undefined)
       steps.push({ title: "stop copying backups", do: (host) => endCopying(host) });
     const { waiting, unreadable } = await findWaiting(cluster, node, planned);
@@ -97,6 +104,7 @@ export const backupCopiesPart: Part = {
       ...problemsOf(node, planned, unreadable, isUsed && (await lacksArchiveVolume(here))),
       ...(await lockProblems(here, planned)),
       ...exclusionProblems(node, planned, defaults),
+      ...(start ? [] : blockingProblems(node, made.map(measured), others)),
     ];
     const starts = steps.length > 0 ? [] : await startSteps(cluster, waiting);
     const upkeep = isOn ? await upkeepSteps(cluster, receivedBy(node, wanted)) : [];
@@ -119,6 +127,10 @@ async function justMoved(cluster: Cluster, wanted: readonly BackupCopy[]): Promi
   );
   const planned = ids.length > 0 ? await planBackups(cluster) : [];
   return planned.flatMap(({ guest, copy }) => (copy && ids.includes(guest.id) ? copy : []));
+}
+
+function measured({ schedule, unpackedBytes = 0 }: BackupCopy) {
+  return { schedule, bytes: unpackedBytes };
 }
 
 function byGuest(copies: readonly BackupCopy[]): BackupCopy[] {
@@ -155,8 +167,10 @@ async function editStep(
     : [{ title, do: () => editPveFile(here, path, title, (now) => edit(now ?? "")) }];
 }
 
-function jobSteps(cluster: Cluster, copies: readonly BackupCopy[]): Promise<PartStep[]> {
-  return editStep(cluster, JOBS_CFG, "update tailmox's backup jobs", (text) => withOwnJobs(text, copies));
+function jobSteps(cluster: Cluster, copies: readonly BackupCopy[], start?: string): Promise<PartStep[]> {
+  return editStep(cluster, JOBS_CFG, "update tailmox's backup jobs", (text) =>
+    withOwnJobs(text, copies, start),
+  );
 }
 
 const WRITE_HOOK: PartStep = {

@@ -32,6 +32,13 @@ import { sendsDifference } from "../storage-tools/rsync/rsync.ts";
 import { readRoom } from "./claim-space.ts";
 import { ownRate } from "./copy.ts";
 import { exclusionProblems } from "./exclusions.ts";
+import {
+  BACKUP_BYTES_PER_MS,
+  blockingProblems,
+  laterStart,
+  type OtherJob,
+  readOtherJobs,
+} from "./other-jobs.ts";
 import { stopAdvice } from "./problems.ts";
 import type { PlannedBackup } from "./promises.ts";
 
@@ -68,8 +75,15 @@ export async function previewCopies(
   const homes = await Promise.all(
     [...Map.groupBy(sized, ({ copy }) => copy.from)].map(([name, own]) => readHome(cluster, name, own)),
   );
+  const start = homes.map(({ own, others }) => laterStart(own, others)).find((one) => one !== undefined);
+  const scheduleOf = ({ copy }: Sized) => (!copy.stops && start) || copy.schedule;
+  const blocking = homes.flatMap(({ name, own, others }) => {
+    const backups = own.filter(isOurs).map((one) => ({ schedule: scheduleOf(one), bytes: one.bytes }));
+    return blockingProblems(name, backups, others);
+  });
   const lines = [
-    ...jobLines(sized),
+    ...jobLines(sized, scheduleOf),
+    ...blocking.map(({ what, why, fix }) => `!! ${what}. ${why} ${fix}`),
     ...(await Promise.all(routes.map((own) => trafficOf(cluster, settings, own)))).flat(),
     ...spaces.flatMap((one) => one.lines),
     ...unknown,
@@ -96,20 +110,23 @@ interface Home {
   readonly own: readonly Sized[];
   /** The text of its vzdump.conf. */
   readonly defaults: string;
+  readonly others: readonly OtherJob[];
 }
 
 /** If the node does not answer, the plan already says that its guests could not be measured. */
 async function readHome(cluster: Cluster, name: string, own: readonly Sized[]): Promise<Home> {
   const node = await onlineNode(cluster, name);
-  return { name, own, defaults: (await node?.text(VZDUMP_CONF)) ?? "" };
+  const defaults = (await node?.text(VZDUMP_CONF)) ?? "";
+  return { name, own, defaults, others: await readOtherJobs(cluster, name, defaults) };
+}
+
+function isOurs({ plan }: PlannedBackup): boolean {
+  return plan.step === "back-up";
 }
 
 function named(some: readonly PlannedBackup[]): string {
   return formatGuests(some.map(({ guest }) => guest.id));
 }
-
-/** gzip on one core (docs/dev/evidence/README.md#backup-copies). */
-const BACKUP_BYTES_PER_MS = 24_000;
 
 const INTERRUPTIONS = {
   snapshot: (guests: string) => `The backup of ${guests} needs at most a freeze of a few seconds.`,
@@ -119,11 +136,11 @@ const INTERRUPTIONS = {
     `!! The backup shuts down ${guests} every night. A container stays off until its backup has ended.`,
 };
 
-function jobLines(sized: readonly Sized[]): string[] {
-  const ours = sized.filter(({ plan }) => plan.step === "back-up");
+function jobLines(sized: readonly Sized[], scheduleOf: (one: Sized) => string): string[] {
+  const ours = sized.filter(isOurs);
   const byJob = Map.groupBy(sized, ({ plan }) => (plan.step === "copy" ? plan.job : undefined));
   return [
-    ...[...Map.groupBy(ours, ({ copy }) => copy.schedule)].map(
+    ...[...Map.groupBy(ours, scheduleOf)].map(
       ([schedule, own]) =>
         `A Proxmox job of tailmox backs up ${named(own)} at ${schedule} to the storage ${COPIES_STORAGE}. That takes about ${longTime(sum(own) / BACKUP_BYTES_PER_MS)}.`,
     ),

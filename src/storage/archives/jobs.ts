@@ -21,13 +21,14 @@ import { JOB_OPTIONS } from "../../storage-tools/rsync/rsync.ts";
 export const JOBS_CFG = "/etc/pve/jobs.cfg";
 
 export const STOP_JOB = "tailmox-backups-stop";
+export const FIRST_SCHEDULE = "01:30";
 
 /** A job has one mode. A backup that stops its guest is not made up for during the day, and does not queue behind the others. */
 const JOBS = [
   {
     id: "tailmox-backups",
     stops: false,
-    first: { schedule: "01:30", "repeat-missed": "1", lockwait: "720" },
+    first: { schedule: FIRST_SCHEDULE, "repeat-missed": "1", lockwait: "720" },
   },
   { id: STOP_JOB, stops: true, first: { schedule: "01:00" } },
 ] as const;
@@ -53,9 +54,10 @@ export function scheduleOf(text: string, stops: boolean): string {
 
 /**
  * The text of jobs.cfg with the jobs for these guests. Whatever else the owner has changed in them stays. A job without
- * guests is deleted, because Proxmox refuses it. Throws E_COPY_IN_THE_WAY if a job of the owner has the ID.
+ * guests is deleted, because Proxmox refuses it. `start` replaces FIRST_SCHEDULE. Throws E_COPY_IN_THE_WAY if a job of the
+ * owner has the ID.
  */
-export function withOwnJobs(text: string, copies: readonly BackupCopy[]): string {
+export function withOwnJobs(text: string, copies: readonly BackupCopy[], start?: string): string {
   return JOBS.reduce((before, { id, stops, first }) => {
     const guests = copies
       .filter((one) => one.storage === COPIES_STORAGE && (one.stops ?? false) === stops)
@@ -73,7 +75,9 @@ export function withOwnJobs(text: string, copies: readonly BackupCopy[]): string
       "prune-backups": "keep-last=1",
       script: BACKUP_HOOK,
     };
+    const isMoved = start !== undefined && !stops && scheduleOf(before, stops) === FIRST_SCHEDULE;
     const kept = {
+      ...(isMoved && { schedule: start }),
       ...{ vmid: guests.join(), storage: COPIES_STORAGE, mode: stops ? "stop" : "snapshot" },
       ...{ all: undefined, exclude: undefined, pool: undefined, node: undefined },
     };

@@ -2,11 +2,14 @@
 
 import { expect, test } from "bun:test";
 import { untilIdle } from "../../sim/days.ts";
+import { addBackupStorage } from "../../sim/programs/backups.ts";
 import { type Simulator, simulate } from "../../sim/simulator.ts";
+import { setServer } from "../failover/from-backup/two-homes.ts";
 import { passNight } from "../setup/home-story.ts";
 import {
   backUpNow,
   container,
+  jobsIn,
   loadPair,
   PAIR,
   problemsIn,
@@ -66,4 +69,58 @@ test('a run that has waited for quorum until the afternoon shuts no guest down, 
     await backUpNow(sim, "tailmox-backups-stop");
     expect(sim.logged(/in the mode stop/)).toHaveLength(2);
     expect([promisesIn(sim)[0]?.obstacle, sim.runningOn("100")]).toEqual([undefined, ["pve1"]]);
+  }));
+
+/** With 1000 GiB, of which 400 are used, a backup takes five hours. The owner's job writes to a backup server at home. */
+async function besideOwnersJob(sim: Simulator, gib: number, schedule: string, more = ""): Promise<void> {
+  const sizes = { local: [4_000, 18] } as const;
+  await loadPair(sim, {
+    guests: { 100: container("100", gib) },
+    home: sizes,
+    away: { ...sizes, "local-lvm": [2_000] },
+  });
+  addBackupStorage(sim, "pbs");
+  await setServer(sim, "vault", "home");
+  sim.node("pve1").write(JOBS, `vzdump: own\n\tschedule ${schedule}\n\tall 1\n\tstorage vault\n${more}`);
+}
+
+test.each([
+  [1_000, "02:00", "", "02:15"],
+  [1_000, "sun 02:00,30", "", "02:45"],
+  [1_000, "21:00", "", "01:30"],
+  [1_000, "02:00", "\tlockwait 1440\n", "01:30"],
+  [1_000, "02:00", "\tnode pve2\n", "01:30"],
+  [10, "02:00", "", "01:30"],
+])("with %d GiB and a job of the owner at %s %j, tailmox's job begins at %s", (gib, schedule, more, start) =>
+  simulate(PAIR, async (sim) => {
+    await besideOwnersJob(sim, gib, schedule, more);
+    await setUpBackups(sim);
+    expect(said(sim)).toContain(`backs up guest 100 at ${start}`);
+    expect(said(sim)).not.toContain("may make your");
+    expect([jobsIn(sim)["tailmox-backups"]?.schedule, jobsIn(sim).own?.schedule]).toEqual([start, schedule]);
+  }),
+);
+
+test("if no time of the night helps, the plan and doctor say so", () =>
+  simulate(PAIR, async (sim) => {
+    await besideOwnersJob(sim, 1_000, "hourly");
+    await setUpBackups(sim);
+    expect(said(sim)).toContain("!! tailmox's backups at 01:30 may make your backup job own fail on pve1");
+    await passNight(sim);
+    expect(await problemsIn(sim)).toMatchObject([{ id: "backup-blocks-job" }]);
+  }));
+
+test("the job also gives way to a later job of the owner, unless the owner has chosen its time", () =>
+  simulate(PAIR, async (sim) => {
+    await besideOwnersJob(sim, 1_000, "21:00");
+    await switchCopies(sim, "on");
+    const startAfter = async (from: string, to: string) => {
+      sim.node("pve1").write(JOBS, sim.node("pve1").read(JOBS)?.replace(from, to));
+      await sim.applySettings();
+      return jobsIn(sim)["tailmox-backups"]?.schedule;
+    };
+    expect([await startAfter("21:00", "03:00"), await startAfter("03:15", "02:30")]).toEqual([
+      "03:15",
+      "02:30",
+    ]);
   }));
