@@ -87,6 +87,10 @@ async function passNight(hosts: DefaultHosts): Promise<void> {
   const log = await runJobs(hosts, "first", "tailmox-backups");
   expect(log).toContain("backup mode: suspend");
   expect(log).toEndWith("TASK OK\n");
+  // Proxmox has rewritten the job by now, and logs each notification, also one that it cannot deliver.
+  for (const option of ["--notification-mode legacy-sendmail", "--mailnotification failure", "--mailto root"])
+    expect(log).toContain(option);
+  expect(log).not.toMatch(/notif(?:y|ied) via target/);
   // The hook reads this file to tell a late run from "Run now". The scheduler may have closed it by now.
   const state = await sh(hosts, "first", "cat /var/lib/pve-manager/jobs/vzdump-tailmox-backups.json");
   const [, start = ""] = /"upid":"UPID:(?:[^:]+:){3}(\w+):vzdump:/.exec(state) ?? [];

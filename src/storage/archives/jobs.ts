@@ -33,6 +33,9 @@ const JOBS = [
   { id: STOP_JOB, stops: true, first: { schedule: "01:00" } },
 ] as const;
 
+/** Proxmox's notification system would mail the log of every successful night. Mail to root is forwarded to that system. */
+const ONLY_FAILURES = { "notification-mode": "legacy-sendmail", mailnotification: "failure", mailto: "root" };
+
 /** Only root can give a job a script, so nobody else can make one of their jobs look like ours. */
 export function isOwnJob(job: Section): boolean {
   return (
@@ -76,7 +79,9 @@ export function withOwnJobs(text: string, copies: readonly BackupCopy[], start?:
       script: BACKUP_HOOK,
     };
     const isMoved = start !== undefined && !stops && scheduleOf(before, stops) === FIRST_SCHEDULE;
+    const hasNotifications = present?.settings.some(([key]) => Object.hasOwn(ONLY_FAILURES, key));
     const kept = {
+      ...(!hasNotifications && ONLY_FAILURES),
       ...(isMoved && { schedule: start }),
       ...{ vmid: guests.join(), storage: COPIES_STORAGE, mode: stops ? "stop" : "snapshot" },
       ...{ all: undefined, exclude: undefined, pool: undefined, node: undefined },

@@ -124,3 +124,24 @@ test("the job also gives way to a later job of the owner, unless the owner has c
       "02:30",
     ]);
   }));
+
+test("the job mails only its failures, also if an earlier release has made it, unless the owner chooses otherwise", () =>
+  simulate(PAIR, async (sim) => {
+    await loadPair(sim);
+    await switchCopies(sim, "on");
+    const jobWith = async (lines: string) => {
+      const text = sim.node("pve1").read(JOBS) ?? "";
+      sim.node("pve1").write(JOBS, text.replace(/(?:\t(?:mail|notification).*\n)+/, lines));
+      await sim.applySettings();
+      return jobsIn(sim)["tailmox-backups"];
+    };
+    const onlyFailures = {
+      "notification-mode": "legacy-sendmail",
+      mailnotification: "failure",
+      mailto: "root",
+    };
+    expect(jobsIn(sim)["tailmox-backups"]).toMatchObject(onlyFailures);
+    expect(await jobWith("")).toMatchObject(onlyFailures);
+    const chosen = await jobWith("\tnotification-mode notification-system\n");
+    expect([chosen?.["notification-mode"], chosen?.mailto]).toEqual(["notification-system", undefined]);
+  }));
