@@ -8,8 +8,10 @@ import { clock } from "../host/clock.ts";
 import type { Step } from "../host/step.ts";
 import { savedDisks } from "../pve/guests/backup-target.ts";
 import { disksOf } from "../pve/guests/config.ts";
+import type { GuestSetup } from "../pve/guests/guest.ts";
 import { VZDUMP_CONF } from "../pve/guests/storage-names.ts";
 import { longestPauseMs } from "../pve/replication/schedule.ts";
+import { needOf } from "../pve/traits/config-keys.ts";
 import { onlineNode } from "../quorum/splits/online.ts";
 import { isDaily } from "../replica-plan/backup-age.ts";
 import {
@@ -83,6 +85,7 @@ export async function previewCopies(
   });
   const lines = [
     ...jobLines(sized, scheduleOf),
+    ...homes.flatMap(({ startedWithHost }) => startedWithHost.map(startLine)),
     ...blocking.map(({ what, why, fix }) => `!! ${what}. ${why} ${fix}`),
     ...(await Promise.all(routes.map((own) => trafficOf(cluster, settings, own)))).flat(),
     ...spaces.flatMap((one) => one.lines),
@@ -111,13 +114,32 @@ interface Home {
   /** The text of its vzdump.conf. */
   readonly defaults: string;
   readonly others: readonly OtherJob[];
+  /** Its VMs that are off, and whose start for a backup affects the node. */
+  readonly startedWithHost: readonly GuestSetup[];
 }
 
 /** If the node does not answer, the plan already says that its guests could not be measured. */
 async function readHome(cluster: Cluster, name: string, own: readonly Sized[]): Promise<Home> {
   const node = await onlineNode(cluster, name);
   const defaults = (await node?.text(VZDUMP_CONF)) ?? "";
-  return { name, own, defaults, others: await readOtherJobs(cluster, name, defaults) };
+  const startedWithHost: GuestSetup[] = [];
+  for (const { guest } of own.filter(isOurs))
+    if (node && effectsOfStart(guest).length > 0 && !(await cluster.guests.isRunning(node, guest)))
+      startedWithHost.push(guest);
+  return { name, own, defaults, others: await readOtherJobs(cluster, name, defaults), startedWithHost };
+}
+
+/** vzdump starts a VM that is off in the paused state (docs/dev/facts/proxmox.md#making-a-backup). */
+function effectsOfStart({ tool, settings }: GuestSetup): string[] {
+  const needs = tool === "qm" ? [...settings.keys()].map(needOf) : [];
+  return [
+    ...(needs.includes("hookscript") ? ["runs its hookscript"] : []),
+    ...(needs.includes("pci") ? ["claims its PCI devices, which fails while another VM uses them"] : []),
+  ];
+}
+
+function startLine(guest: GuestSetup): string {
+  return `!! Each backup starts ${guest.title}, which is off, in the paused state. That ${listed(effectsOfStart(guest))}. To leave it out, give it the Proxmox tag ${NO_BACKUP_TAG}.`;
 }
 
 function isOurs({ plan }: PlannedBackup): boolean {
@@ -129,7 +151,7 @@ function named(some: readonly PlannedBackup[]): string {
 }
 
 const INTERRUPTIONS = {
-  snapshot: (guests: string) => `The backup of ${guests} needs at most a freeze of a few seconds.`,
+  snapshot: (guests: string) => `The backup of ${guests} begins with a freeze of a few seconds at most.`,
   suspend: (guests: string) =>
     `Without snapshots, the backup of ${guests} copies all files first, and then freezes the container while it copies the changes.`,
   stop: (guests: string) =>
@@ -138,6 +160,7 @@ const INTERRUPTIONS = {
 
 function jobLines(sized: readonly Sized[], scheduleOf: (one: Sized) => string): string[] {
   const ours = sized.filter(isOurs);
+  const vms = ours.filter(({ guest }) => guest.tool === "qm");
   const byJob = Map.groupBy(sized, ({ plan }) => (plan.step === "copy" ? plan.job : undefined));
   return [
     ...[...Map.groupBy(ours, scheduleOf)].map(
@@ -154,6 +177,11 @@ function jobLines(sized: readonly Sized[], scheduleOf: (one: Sized) => string): 
       const own = ours.filter(({ plan }) => plan.step === "back-up" && plan.mode === mode);
       return own.length > 0 ? sentence(named(own)) : [];
     }),
+    ...(vms.length > 0
+      ? [
+          `The disk writes of ${named(vms)} can be much slower during the backup, because a block has to be saved before it is overwritten.`,
+        ]
+      : []),
     ...[...byJob].flatMap(([job, own]) => {
       if (!job) return [];
       const schedule = job.options.get("schedule") ?? "";

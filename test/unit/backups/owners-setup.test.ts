@@ -145,3 +145,22 @@ test("the job mails only its failures, also if an earlier release has made it, u
     const chosen = await jobWith("\tnotification-mode notification-system\n");
     expect([chosen?.["notification-mode"], chosen?.mailto]).toEqual(["notification-system", undefined]);
   }));
+
+test("the plan says that a backup slows a VM down, and what starting one that is off does to its node", () =>
+  simulate(PAIR, async (sim) => {
+    const vm = (id: string, more = "") => VM.replaceAll("101", id) + more;
+    const gpu = "hostpci0: 0000:01:00.0\n";
+    sim.node("pve1").write("/var/lib/vz/snippets/gpu.sh", "#!/bin/sh\n");
+    await loadPair(sim, {
+      guests: {
+        101: vm("101", gpu),
+        102: vm("102", `${gpu}hookscript: local:snippets/gpu.sh\n`),
+        103: vm("103"),
+      },
+    });
+    for (const id of ["102", "103"]) sim.node("pve1").running.delete(id);
+    await setUpBackups(sim, { dryRun: true });
+    expect(said(sim)).toMatch(/The disk writes of guests 101.* can be much slower/);
+    expect(said(sim).match(/Each backup starts \D*\d+/g)).toEqual([expect.stringContaining("102")]);
+    expect(said(sim)).toContain("That runs its hookscript and claims its PCI devices");
+  }));
