@@ -5,6 +5,7 @@
  * Unrelated features may use only what is listed here.
  */
 
+export { requestBackups } from "./first-backup.ts";
 export { backupCopiesPart } from "./part.ts";
 export { previewCopies } from "./preview.ts";
 export { type Outlook, type PlannedBackup, planBackups } from "./promises.ts";

@@ -106,7 +106,7 @@ function firstFailing(schedule: string, bytes: number, others: readonly OtherJob
 }
 
 /** The first run of another job that would give up during a backup of this size from `fromMs` on. */
-function failingAfter(fromMs: number, bytes: number, others: readonly OtherJob[]) {
+export function failingAfter(fromMs: number, bytes: number, others: readonly OtherJob[]) {
   const endMs = fromMs + bytes / BACKUP_BYTES_PER_MS;
   return others
     .filter(({ waitMs }) => fromMs + waitMs < endMs)

@@ -4,7 +4,8 @@
  * 1. It records which of its guests need one, and which job makes it (promises.ts, src/replica-plan/backup.ts).
  * 2. It makes tailmox's backup jobs list the recorded guests of all nodes. Proxmox runs those jobs, and asks hook.ts
  *    before each guest whether there is room.
- * 3. If an archive has not been copied yet, it starts src/services/backup-copies.ts, which sends it (copy.ts).
+ * 3. If an archive has not been copied yet, it starts src/services/backup-copies.ts, which sends it (copy.ts). That
+ *    service also makes a first backup for which the owner has asked (first-backup.ts).
  * 4. It deletes the older archives for which it has no room (retention.ts). labels.ts says whose an archive is.
  * 5. It reports what stands in the way (problems.ts).
  */
@@ -43,6 +44,7 @@ import {
 import { lacksArchiveVolume } from "../storage/thin/archive-volume.ts";
 import hookScript from "./backup-hook.sh" with { type: "text" };
 import { exclusionProblems } from "./exclusions.ts";
+import { isRequested } from "./first-backup.ts";
 import { blockingProblems, laterStart, readOtherJobs } from "./other-jobs.ts";
 import { previewCopies } from "./preview.ts";
 import { lockProblems, problemsOf } from "./problems.ts";
@@ -106,7 +108,7 @@ export const backupCopiesPart: Part = {
       ...exclusionProblems(node, planned, defaults),
       ...(start ? [] : blockingProblems(node, made.map(measured), others)),
     ];
-    const starts = steps.length > 0 ? [] : await startSteps(cluster, waiting);
+    const starts = steps.length > 0 ? [] : await startSteps(cluster, waiting, own);
     const upkeep = isOn ? await upkeepSteps(cluster, receivedBy(node, wanted)) : [];
     // A copy that waits for the timer's next run is nothing for `doctor` to report.
     return {
@@ -187,7 +189,12 @@ function receivedBy(node: string, copies: readonly BackupCopy[]): BackupCopy[] {
 
 const START_TASK = "start the copies of backups";
 
-async function startSteps(cluster: Cluster, waiting: readonly Waiting[]): Promise<PartStep[]> {
+async function startSteps(
+  cluster: Cluster,
+  waiting: readonly Waiting[],
+  own: readonly BackupCopy[],
+): Promise<PartStep[]> {
+  if (own.some(isRequested)) return [backgroundStep(UNIT, "start the first backups")];
   const reachable: Waiting[] = [];
   for (const one of waiting) if ((await onlineTargets(cluster, one)).length > 0) reachable.push(one);
   if (reachable.length === 0) return [];

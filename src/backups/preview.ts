@@ -37,6 +37,7 @@ import { exclusionProblems } from "./exclusions.ts";
 import {
   BACKUP_BYTES_PER_MS,
   blockingProblems,
+  failingAfter,
   laterStart,
   type OtherJob,
   readOtherJobs,
@@ -51,6 +52,8 @@ interface CopiesPreview {
   readonly lines: readonly string[];
   /** They give a node's archives more room. Only `setup` runs them, because nothing unattended creates a volume. */
   readonly volumeSteps: readonly Step[];
+  /** The VMIDs whose backup could begin now, without a shutdown and without making a job of the owner fail. */
+  readonly startable: readonly string[];
 }
 
 export async function previewCopies(
@@ -104,7 +107,11 @@ export async function previewCopies(
         `Later guests without a replica are added automatically, unless they have the Proxmox tag ${NO_BACKUP_TAG}.`
       : `A later guest without a replica is backed up every night, and its archive is sent to another site, unless it has the Proxmox tag ${NO_BACKUP_TAG}.`,
   ];
-  return { lines, volumeSteps: spaces.flatMap((one) => one.volumeSteps) };
+  const startable = homes.flatMap(({ own, others }) => {
+    const first = own.filter((one) => isOurs(one) && !one.copy.stops && !one.copy.last);
+    return failingAfter(clock.now(), sum(first), others) ? [] : first.map(({ guest }) => guest.id);
+  });
+  return { lines, volumeSteps: spaces.flatMap((one) => one.volumeSteps), startable };
 }
 
 /** A node whose guests get a copy. */
@@ -217,7 +224,11 @@ async function trafficOf(cluster: Cluster, settings: Settings, own: readonly Siz
 }
 
 /** An archive is replaced only by a complete one, and the mode "suspend" also needs room for a copy of the files. */
-async function spaceOn(cluster: Cluster, name: string, sized: readonly Sized[]): Promise<CopiesPreview> {
+async function spaceOn(
+  cluster: Cluster,
+  name: string,
+  sized: readonly Sized[],
+): Promise<Omit<CopiesPreview, "startable">> {
   const own = sized.filter(
     ({ copy }) => copy.to === name || (copy.from === name && copy.storage === COPIES_STORAGE),
   );

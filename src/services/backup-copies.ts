@@ -1,6 +1,7 @@
 /** tailmox-backup-copies.service, which src/backups/part.ts describes and starts. */
 
 import { lacksRoom, sendArchive } from "../backups/copy.ts";
+import { makeRequestedBackups } from "../backups/first-backup.ts";
 import { isSamePromise, readCopies, recordObstacle } from "../backups/promises.ts";
 import { findWaiting, onlineTargets, type Waiting } from "../backups/waiting.ts";
 import type { Cluster } from "../cluster/cluster.ts";
@@ -21,6 +22,7 @@ export async function copyBackups(cluster: Cluster): Promise<void> {
     (await findWaiting(cluster, node)).waiting.find(({ archive }) => !tried.has(archive.name));
   // After a boot, /etc/pve may still give this node a guest that has been failed over.
   while (await hasCurrentFiles(cluster)) {
+    await makeRequestedBackups(cluster, node);
     const next = await findNext();
     if (!next) return;
     let lookMs = clock.monotonic() + TURN_MS;

@@ -6,10 +6,13 @@ import {
   type PlannedBackup,
   planBackups,
   previewCopies,
+  requestBackups,
 } from "../backups/index.ts";
-import { applySteps, type Step } from "../host/step.ts";
+import type { Cluster } from "../cluster/cluster.ts";
+import { formatGuests } from "../format.ts";
+import { applySteps, joinResults, type Step } from "../host/step.ts";
 import { agreed } from "../host/ui.ts";
-import { settingSteps } from "../parts/steps.ts";
+import { applyOnAll, resultOfReports, settingSteps } from "../parts/steps.ts";
 import { editPveFile } from "../pve/files/write.ts";
 import { parseGuestConfig, tagsOf } from "../pve/guests/config.ts";
 import { withSettings } from "../pve/guests/edit-config.ts";
@@ -24,7 +27,7 @@ export async function offerCopies(
   before: readonly PlannedBackup[],
   outlook: Outlook,
 ): Promise<void> {
-  const { cluster, options, ui } = setup;
+  const { cluster, guide, options, ui } = setup;
   const stopped = await askWhichStop(setup, before);
   const withTags = (guest: GuestSetup) =>
     stopped.some(({ id }) => id === guest.id)
@@ -32,14 +35,33 @@ export async function offerCopies(
       : guest;
   const changes = [[BACKUP_COPIES, "on"]] as const;
   const planned = await planBackups(cluster, undefined, { ...outlook, changed: withTags });
-  const { lines, volumeSteps } = await previewCopies(cluster, settings.with(changes), planned);
+  const { lines, volumeSteps, startable } = await previewCopies(cluster, settings.with(changes), planned);
   const steps = [
     ...volumeSteps,
     ...stopped.map(tagStep),
     ...(await settingSteps(cluster, changes, [backupCopiesPart.id])),
   ];
-  if (await agreed({ command: "setup", title: "Plan", steps, losses: lines }, options, ui))
-    await applySteps(cluster.here, steps, ui.progress);
+  if (!(await agreed({ command: "setup", title: "Plan", steps, losses: lines }, options, ui))) return;
+  await applySteps(cluster.here, steps, ui.progress);
+  // The plan is about the night, so a backup by day needs an answer of its own.
+  if (
+    startable.length > 0 &&
+    (await guide?.goOn(`Make the first backup of ${formatGuests(startable)} now, instead of tonight?`))
+  )
+    await applySteps(cluster.here, [firstBackupStep(cluster, startable)], ui.progress);
+}
+
+function firstBackupStep(cluster: Cluster, ids: readonly string[]): Step {
+  return {
+    name: "first backup",
+    title: `back up ${formatGuests(ids)} in the background`,
+    usually: "usually 5-30 s",
+    async do() {
+      await requestBackups(cluster, ids);
+      const reports = await applyOnAll(cluster, [backupCopiesPart.id]);
+      return joinResults("it runs in the background, and the copy follows", resultOfReports(reports));
+    },
+  };
 }
 
 /** Neither Enter nor --yes lets a backup stop a guest. */

@@ -32,7 +32,7 @@ import { CONTAINER, CONTAINER_TEMPLATE, COUNT_MIB, VM, VM_IMAGE } from "../real/
 
 const MIB = 2 ** 20;
 
-/** What the VM writes between the two nights, which is enough to cut its copy in the middle. */
+/** What the VM writes between its two backups, which is enough to cut its copy in the middle. */
 const CHANGED_MIB = 6;
 
 /** The tmpfs stands for a root file system that is too small for the archives. */
@@ -135,24 +135,35 @@ async function expectFormerGuestKept(hosts: DefaultHosts): Promise<void> {
   expect(points).toMatch(/Of a deleted guest that had the VMID \d+:\s+backup-/);
 }
 
+const EXCLUDE = `inside ${CONTAINER} 'echo lost >/data/excluded'; echo 'exclude-path: /data/excluded' >>/etc/vzdump.conf`;
+
+async function expectExclusionNamed(hosts: DefaultHosts, archive: string): Promise<void> {
+  expect(await sh(hosts, "first", `tar -tzf ${ARCHIVES_PATH}/${archive}`)).not.toContain("/data/excluded");
+  expect(await show(hosts, "first", "tailmox doctor || true")).toContain("/data/excluded");
+  await sh(hosts, "first", "sed -i '/^exclude-path/d' /etc/vzdump.conf");
+}
+
 async function setUp(hosts: DefaultHosts): Promise<void> {
   await write(hosts, "first", "first", 16);
-  const { second } = await setUpWithEnter(hosts);
-  expect(second).toMatch(/backups +waiting +the first copy has yet to arrive/);
+  const { second, asked } = await setUpWithEnter(hosts);
+  expect(asked.join("\n")).toContain("Make the first backup");
+  expect(second).toMatch(/backups +(?:waiting +the first copy has yet to arrive|done)/);
   expect(await show(hosts, "first", "cat /etc/pve/jobs.cfg")).toContain(`vmid ${VM},${CONTAINER}`);
   expect(await sh(hosts, "first", `findmnt -no FSTYPE ${COPIES_PATH}`)).toBe("ext4\n");
 }
 
-async function firstNight(hosts: DefaultHosts): Promise<void> {
-  await passNight(hosts);
+/** vzdump has got the job's options on its command line. */
+async function firstBackup(hosts: DefaultHosts): Promise<void> {
   for (const last of await finishCopies(hosts)) expect(last.sentBytes).toBeGreaterThan(last.bytes);
+  expect(await sh(hosts, "first", "grep ':vzdump:' /var/log/pve/tasks/index")).toMatch(/^\S+ \w+ OK\n$/);
 }
 
-async function secondNight(hosts: DefaultHosts): Promise<void> {
+async function firstNight(hosts: DefaultHosts): Promise<void> {
   const before = (await listed(hosts, "second")).find((name) => name.includes("qemu")) ?? "none";
   await write(hosts, "first", "second", CHANGED_MIB);
   await sh(hosts, "first", "tailmox config set transfer-limit 2mbit --yes");
   await sh(hosts, "first", ADD_FORMER_GUEST);
+  await sh(hosts, "first", EXCLUDE);
   await passNight(hosts);
   await sh(hosts, "first", START_COPIES);
   // The new data follows the system disk, which rsync takes from the basis at once.
@@ -171,6 +182,7 @@ async function secondNight(hosts: DefaultHosts): Promise<void> {
   expect(await sh(hosts, "second", `ls ${INCOMING_PATH}`)).toBe("");
   await sh(hosts, "first", "tailmox config unset transfer-limit --yes");
   await expectFormerGuestKept(hosts);
+  await expectExclusionNamed(hosts, container?.archive ?? "");
 }
 
 async function failOver(hosts: DefaultHosts): Promise<void> {
@@ -225,9 +237,9 @@ tell("nightly backups of a VM on LVM-thin and a container in a directory, to a h
   reopen: defaultHostsOf,
   steps: [
     ["`setup` adds a backup job, and a thin volume for the archives", setUp],
-    ["after the first night, Proxmox lists both archives at the other site", firstNight],
-    ["the second night's copy is killed, resumes, and sends only the difference", secondNight],
-    ["after a power cut, both guests start on ZFS with the data of the second night", failOver],
+    ["without waiting for the night, Proxmox lists both archives at the other site", firstBackup],
+    ["the copy of the night's backup is killed, resumes, and sends only the difference", firstNight],
+    ["after a power cut, both guests start on ZFS with the data of that night", failOver],
     ["the failback brings them to their former storages, with what they wrote", failBack],
     ["without its volume the storage is inactive, and `setup` mounts it again", remount],
     ["switching the setting off removes the job, and keeps the archives", switchOff],

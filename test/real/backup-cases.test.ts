@@ -92,6 +92,8 @@ async function doctor(hosts: DefaultHosts): Promise<string> {
 
 async function setUp(hosts: DefaultHosts): Promise<void> {
   await setUpWithEnter(hosts);
+  // The first backup that setup has begun locks its guests.
+  await runCopies(hosts, "first");
   await show(hosts, "first", "pvesm set nas --delete nodes; tailmox config set served-by.nas site1 --yes");
   for (const host of ["second", "first"] as const) await sh(hosts, host, "systemctl start tailmox-config");
   const jobs = await show(hosts, "first", "cat /etc/pve/jobs.cfg");

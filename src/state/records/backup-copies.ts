@@ -50,6 +50,8 @@ const copyJson = z.object({
   schedule: line,
   /** tailmox's job shuts the guest down for its backup. */
   stops: z.boolean().optional(),
+  /** When the owner has asked for a backup at once. The guest's node removes it when it begins that. */
+  requestedMs: z.number().optional(),
   /** The archive whose copy has begun. It is finished first, even if a newer one appears meanwhile. */
   sending: line.optional(),
   /** The size of the newest archive without its compression. For a container without a size, nothing else says what a restore takes. */

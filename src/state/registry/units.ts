@@ -293,7 +293,7 @@ export const TEMPORARY_UNITS: readonly Units[] = [
     names: ["tailmox-backup-copies.service"],
     sources: ["src/services/backup-copies.ts"],
     purpose:
-      "Copies the newest backups of this node's guests without a replica to another site. The tag `tailmox-no-backup` leaves a guest out.",
+      "Copies the newest backups of this node's guests without a replica to another site, and makes a first backup that you have asked for in `setup`. The tag `tailmox-no-backup` leaves a guest out.",
     createdBy: "`tailmox-config.service`, when an archive is waiting",
   },
   {

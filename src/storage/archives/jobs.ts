@@ -55,6 +55,25 @@ export function scheduleOf(text: string, stops: boolean): string {
   return (job && setting(job, "schedule")) ?? first.schedule;
 }
 
+/** The settings of a job that say when it runs and for which guests. The others are options of vzdump. */
+const SCHEDULING = [
+  "schedule",
+  "repeat-missed",
+  "enabled",
+  "comment",
+  "node",
+  "vmid",
+  "all",
+  "pool",
+  "exclude",
+];
+
+/** The options with which "Run now" would run the job that shuts no guest down. It is undefined without that job. */
+export function optionsToRunNow(text: string): string[] | undefined {
+  const job = parseSections(text).find((one) => one.id === JOBS[0].id && isOwnJob(one));
+  return job?.settings.flatMap(([key, value]) => (SCHEDULING.includes(key) ? [] : [`--${key}`, value]));
+}
+
 /**
  * The text of jobs.cfg with the jobs for these guests. Whatever else the owner has changed in them stays. A job without
  * guests is deleted, because Proxmox refuses it. `start` replaces FIRST_SCHEDULE. Throws E_COPY_IN_THE_WAY if a job of the

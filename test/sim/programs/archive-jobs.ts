@@ -154,37 +154,54 @@ async function runHook(
   await exec(["tailmox", "copy", "--before-backup", `${id}-${mode}-${target}`]);
 }
 
+async function runJob(call: Call, job: Section): Promise<string> {
+  const { world, node, sleep } = call;
+  if ((setting(job, "node") ?? node.name) !== node.name) return "";
+  const named = isOn(job, "all") ? [...node.db.guests.keys()] : listOf(setting(job, "vmid"));
+  const own = named.filter(
+    (id) => node.db.guests.get(id)?.node === node.name && !listOf(setting(job, "exclude")).includes(id),
+  );
+  if (own.length === 0) return "";
+  const report = (what: string) => (error: unknown) => {
+    if (!(error instanceof Exit)) world.defects.push(error);
+    world.log.push(`${node.name}: vzdump ${what} failed: ${error instanceof Error ? error.message : error}`);
+  };
+  const lock = node.remember(nodeLock);
+  while (lock.isHeld) await sleep(1_000);
+  lock.isHeld = true;
+  const work = async () => {
+    await runHook(call, job, ["job-init"]);
+    const storage = targetOn(node, job);
+    assertActive(node, storage);
+    const folder = folderOn(node, storage);
+    if (!folder) throw new Exit(`can't use storage '${storage}' for backups - wrong content type`, 255);
+    for (const id of own)
+      await inTask(call, "vzdump", id, () => backUpGuest(call, job, folder, id)).catch(report(id));
+  };
+  await work().catch(report(job.id));
+  lock.isHeld = false;
+  return "";
+}
+
 export const overrides: Record<string, Program> = {
-  async "backup-job"(call) {
-    const { world, node, args, sleep } = call;
-    const job = jobsOn(node).find(({ id }) => id === args[0]);
-    if (!job || (setting(job, "node") ?? node.name) !== node.name) return "";
-    const named = isOn(job, "all") ? [...node.db.guests.keys()] : listOf(setting(job, "vmid"));
-    const own = named.filter(
-      (id) => node.db.guests.get(id)?.node === node.name && !listOf(setting(job, "exclude")).includes(id),
+  "backup-job"(call) {
+    const job = jobsOn(call.node).find(({ id }) => id === call.args[0]);
+    return job ? runJob(call, job) : "";
+  },
+  /** `vzdump VMID... --script PATH --OPTION VALUE...` */
+  vzdump(call) {
+    const { args } = call;
+    if (!args.includes("--script")) return undefined;
+    const vmid = args
+      .slice(
+        0,
+        args.findIndex((arg) => arg.startsWith("--")),
+      )
+      .join();
+    const options = args.flatMap((arg, at) =>
+      arg.startsWith("--") ? [[arg.slice(2), args[at + 1] ?? ""] as const] : [],
     );
-    if (own.length === 0) return "";
-    const report = (what: string) => (error: unknown) => {
-      if (!(error instanceof Exit)) world.defects.push(error);
-      world.log.push(
-        `${node.name}: vzdump ${what} failed: ${error instanceof Error ? error.message : error}`,
-      );
-    };
-    const lock = node.remember(nodeLock);
-    while (lock.isHeld) await sleep(1_000);
-    lock.isHeld = true;
-    const work = async () => {
-      await runHook(call, job, ["job-init"]);
-      const storage = targetOn(node, job);
-      assertActive(node, storage);
-      const folder = folderOn(node, storage);
-      if (!folder) throw new Exit(`can't use storage '${storage}' for backups - wrong content type`, 255);
-      for (const id of own)
-        await inTask(call, "vzdump", id, () => backUpGuest(call, job, folder, id)).catch(report(id));
-    };
-    await work().catch(report(job.id));
-    lock.isHeld = false;
-    return "";
+    return runJob(call, { type: "vzdump", id: "by hand", settings: [["vmid", vmid], ...options] });
   },
   pvesh({ world, node: here, args: [verb, path = "", option, value = ""] }) {
     const [, name = "", rest = ""] = /^\/nodes\/([^/]+)\/(.*)$/.exec(path) ?? [];

@@ -271,6 +271,8 @@ export const overrides: Record<string, Program> = {
   vzdump(call) {
     const { world, node, sleep } = call;
     const [id = ""] = call.args;
+    // archive-jobs.ts plays a backup with a job's options.
+    if (call.args.includes("--script")) return undefined;
     assertUnlocked(node, id);
     return inTask(call, "vzdump", id, async () => {
       backUp(world, id);

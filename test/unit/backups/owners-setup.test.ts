@@ -6,9 +6,11 @@ import { addBackupStorage } from "../../sim/programs/backups.ts";
 import { type Simulator, simulate } from "../../sim/simulator.ts";
 import { setServer } from "../failover/from-backup/two-homes.ts";
 import { passNight } from "../setup/home-story.ts";
+import { owner } from "../setup/simulated.ts";
 import {
   backUpNow,
   container,
+  copiesOn,
   jobsIn,
   loadPair,
   PAIR,
@@ -163,4 +165,30 @@ test("the plan says that a backup slows a VM down, and what starting one that is
     expect(said(sim)).toMatch(/The disk writes of guests 101.* can be much slower/);
     expect(said(sim).match(/Each backup starts \D*\d+/g)).toEqual([expect.stringContaining("102")]);
     expect(said(sim)).toContain("That runs its hookscript and claims its PCI devices");
+  }));
+
+test.each([
+  ["Enter", (sim: Simulator) => ({ guide: owner(sim) }), ["pve1: vzdump 100 in the mode suspend"]],
+  ["a no", (sim: Simulator) => ({ guide: owner(sim, [/first backup/, "no"]) }), []],
+  ["--yes", () => ({}), []],
+])("after a setup with %s, these first backups are made and copied at once", (_, runOf, backups) =>
+  simulate(PAIR, async (sim) => {
+    await loadPair(sim, {
+      guests: { 100: container("100", 4), 101: container("101", 4, "tags: tailmox-backup-stop\n") },
+    });
+    await setUpBackups(sim, runOf(sim));
+    await untilIdle(sim);
+    expect(copiesOn(sim, "pve2")).toHaveLength(backups.length);
+    await sim.applySettings();
+    await untilIdle(sim);
+    expect<unknown>(sim.logged(/in the mode/)).toEqual(backups);
+  }),
+);
+
+test("a first backup that would make the owner's next job fail is not offered", () =>
+  simulate(PAIR, async (sim) => {
+    await besideOwnersJob(sim, 1_000, "hourly");
+    const guide = owner(sim);
+    await setUpBackups(sim, { guide });
+    expect(guide.asked.filter((one) => one.includes("first backup"))).toEqual([]);
   }));

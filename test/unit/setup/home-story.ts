@@ -23,7 +23,7 @@ export interface Story {
 
 /**
  * Sets up pve1 with `home` and pve2 with `away`, lets the syncs finish, and then runs `body`. An owner who `acceptsAll`
- * selects every change of a disk, and every shutdown for a backup.
+ * selects every change of a disk, and every shutdown for a backup. One who `waitsForNight` declines the first backup.
  */
 export function afterSetup<T>(
   home: Home,
@@ -31,6 +31,7 @@ export function afterSetup<T>(
   away = EMPTY_HOST,
   acceptsAll = false,
   beforeSetup?: (sim: Simulator) => void,
+  waitsForNight = false,
 ): Promise<T> {
   return simulate(LAYOUT, async (sim) => {
     using _mail = spyOn(notify, "mailToRoot").mockReturnValue({ name: "mail", send: async () => undefined });
@@ -42,6 +43,7 @@ export function afterSetup<T>(
     const { asked, guide } = newOwner(
       sim,
       ...(acceptsAll ? [[/Which of these changes|Which may be shut down/, all] as const] : []),
+      [/Make the first backup/, waitsForNight ? "no" : "yes"],
     );
     await typeSetup(sim, sim.node("pve1"), guide, {});
     const { screen, outcome } = await typeSetup(sim, sim.node("pve2"), guide, { join: "pve1" });

@@ -12,7 +12,7 @@ import { runAdvice } from "../../sim/advice.ts";
 import { DEFAULT_STORAGES, type Home } from "../../sim/homes.ts";
 import type { Simulator } from "../../sim/simulator.ts";
 import { replicate } from "../replication/simulated.ts";
-import { afterSetup, loseHome } from "./home-story.ts";
+import { afterSetup, loseHome, type Story } from "./home-story.ts";
 
 type Step = "replica" | "partial-replica" | "none";
 /** In a configuration, ID stands for the VMID. `code` is the reason why a disk is not replicated. */
@@ -108,13 +108,23 @@ async function statusAndDashboard(sim: Simulator) {
   });
 }
 
+/** A backup would hide why a guest has no replica. */
+function beforeFirstBackup(
+  home: Home,
+  body: (story: Story) => Promise<void>,
+  storages: string,
+): Promise<void> {
+  const away: Home = { storages, sizes: { "local-lvm": [794], "local-zfs": [794] } };
+  return afterSetup(home, body, away, false, undefined, true);
+}
+
 test.each([
   ["LVM-thin", ON_THIN, DEFAULT_STORAGES],
   ["ZFS", ON_ZFS, ZFS_HOST],
 ] as const)(
   "on %s, every command gives each guest the same verdict",
   (_, rows, storages) =>
-    afterSetup(
+    beforeFirstBackup(
       homeOf(storages, rows),
       async (story) => {
         const { sim, screen } = story;
@@ -179,7 +189,7 @@ test.each([
         expect(passed?.sort()).toEqual(replicated);
         expect((await loseHome(story)).started).toEqual(replicated);
       },
-      { storages, sizes: { "local-lvm": [794], "local-zfs": [794] } },
+      storages,
     ),
   240_000,
 );
@@ -190,7 +200,7 @@ test.each([
 ] as const)(
   "on %s, each advised command gives its guest a complete replica",
   (_, rows, storages) =>
-    afterSetup(
+    beforeFirstBackup(
       homeOf(storages, rows),
       async ({ sim }) => {
         const fixable = rows.flatMap(([config, step, , remedy], index) =>
@@ -212,7 +222,7 @@ test.each([
           fixable.map((index) => `${idOf(index)} ${after[index]?.replica?.step} ${after[index]?.text}`),
         ).toEqual(fixable.map((index) => `${idOf(index)} replica starts on pve2`));
       },
-      { storages, sizes: { "local-lvm": [794], "local-zfs": [794] } },
+      storages,
     ),
   240_000,
 );

@@ -45,7 +45,7 @@ export interface Household extends Story {
   passDays(days: number, dailyBytes?: number): Promise<void>;
 }
 
-/** Runs `setup` with its defaults. With `uplinkMbit`, the initial syncs are still under way afterwards. */
+/** Runs `setup` with its defaults. With `uplinkMbit`, the initial syncs are still under way, and no backup is made. */
 export function household<T>(
   home: Home,
   body: (story: Household) => Promise<T>,
@@ -69,7 +69,8 @@ export function household<T>(
     };
     return body({ ...given, passDays });
   };
-  return afterSetup(home, story, { sizes: { local: [94, 4], "local-lvm": [awayGib] } }, false, prepare);
+  const away: Home = { sizes: { local: [94, 4], "local-lvm": [awayGib] } };
+  return afterSetup(home, story, away, false, prepare, uplinkMbit !== undefined);
 }
 
 const PERIOD_MINUTES = 360;
