@@ -21,9 +21,9 @@ import { deleteArchive, surplusAmong } from "./retention.ts";
  * guest that is off has the mode "stop".
  */
 export async function admitBackup(cluster: Cluster, task = ""): Promise<void> {
-  const [id, mode, ...name] = task.split("-");
+  const [id = "", mode, ...name] = task.split("-");
   const node = await cluster.ownName();
-  const { guest, plan, copy } = (await planBackups(cluster, node)).find((one) => one.guest.id === id) ?? {};
+  const { guest, plan, copy } = (await planBackups(cluster, node, {}, id))[0] ?? {};
   // The list of guests in a job may be a few minutes old, in which a tag or a container's features may have changed.
   const isAllowed = async (one: GuestSetup) =>
     plan?.step === "back-up" &&

@@ -47,11 +47,13 @@ export async function readCopies(cluster: Cluster): Promise<BackupCopy[]> {
 
 /**
  * What the guests of one node, or of all, get with the setting on. It reads only files, because it runs every few minutes.
+ * With `only`, it reads no other guest than the one with that VMID.
  */
 export async function planBackups(
   cluster: Cluster,
   node?: string,
   { changed = (guest) => guest, replicatesAll = false }: Outlook = {},
+  only?: string,
 ): Promise<PlannedBackup[]> {
   const { here } = cluster;
   const [config, clusterFacts, jobs, jobsText = "", stored, adjustments, records, failovers] =
@@ -75,7 +77,9 @@ export async function planBackups(
       (replicatesAll || awaitsReplica(guest, records?.get(guest.id), clusterFacts.settings)),
     nowMs: clock.now(),
   };
-  const ids = [...config.homes].flatMap(([id, home]) => (home === (node ?? home) ? id : []));
+  const ids = [...config.homes].flatMap(([id, home]) =>
+    home === (node ?? home) && id === (only ?? id) ? id : [],
+  );
   const guests: GuestSetup[] = [];
   for (const guest of (await readSetups(config, ids)).sort((a, b) => Number(a.id) - Number(b.id)))
     if (!isClone(guest) && !isTestVm(guest, (await here.text(configPath(guest, guest.home))) ?? ""))

@@ -2,7 +2,13 @@
 
 import { lacksRoom, sendArchive } from "../backups/copy.ts";
 import { makeRequestedBackups } from "../backups/first-backup.ts";
-import { isSamePromise, readCopies, recordObstacle } from "../backups/promises.ts";
+import {
+  isSamePromise,
+  type PlannedBackup,
+  planBackups,
+  readCopies,
+  recordObstacle,
+} from "../backups/promises.ts";
 import { findWaiting, onlineTargets, type Waiting } from "../backups/waiting.ts";
 import type { Cluster } from "../cluster/cluster.ts";
 import { obstacleOf, reasonOf } from "../errors.ts";
@@ -18,8 +24,25 @@ const TURN_MS = 60 * 60_000;
 export async function copyBackups(cluster: Cluster): Promise<void> {
   const node = await cluster.ownName();
   const tried = new Set<string>();
-  const findNext = async () =>
-    (await findWaiting(cluster, node)).waiting.find(({ archive }) => !tried.has(archive.name));
+  const firstOf = async (some: readonly PlannedBackup[]) =>
+    (await findWaiting(cluster, node, some)).waiting.find(({ archive }) => !tried.has(archive.name));
+  let planned: readonly PlannedBackup[] = [];
+  const findAmongAll = async () => {
+    planned = await planBackups(cluster, node);
+    return firstOf(planned);
+  };
+  // Reading all guests before each copy would grow with their square. The earlier plans only say whose turn it is, and that
+  // guest is read again.
+  const findNext = async () => {
+    for (let first = await firstOf(planned); first; first = await firstOf(planned)) {
+      const { id } = first.guest;
+      const own = await planBackups(cluster, node, {}, id);
+      planned = [...planned.filter(({ guest }) => guest.id !== id), ...own];
+      const next = await firstOf(own);
+      if (next) return next;
+    }
+    return findAmongAll();
+  };
   // After a boot, /etc/pve may still give this node a guest that has been failed over.
   while (await hasCurrentFiles(cluster)) {
     await makeRequestedBackups(cluster, node);
@@ -30,7 +53,7 @@ export async function copyBackups(cluster: Cluster): Promise<void> {
       if (!(await readCopies(cluster)).some((one) => isSamePromise(one, next.copy))) return true;
       if (clock.monotonic() < lookMs) return false;
       lookMs = clock.monotonic() + TURN_MS;
-      return ((await findNext())?.archive.bytes ?? Infinity) < next.archive.bytes;
+      return ((await findAmongAll())?.archive.bytes ?? Infinity) < next.archive.bytes;
     };
     if ((await tryTargets(cluster, next, mustStop)) === "ended") tried.add(next.archive.name);
   }
@@ -49,7 +72,8 @@ async function tryTargets(
       const to = await onlineNode(cluster, name);
       isPaused = to !== undefined && !(await sendArchive(cluster, next, to, mustStop));
       // Until then `status` does not know the copy. If this fails, that node's timer makes up for it.
-      if (to && !isPaused) await obstacleOf(async () => (await planListing(cluster, to, name))?.());
+      if (to && !isPaused)
+        await obstacleOf(async () => (await planListing(cluster, to, name, copy.guest))?.());
     });
     if (!error) return isPaused ? "paused" : "ended";
     console.log(`${archive.name} was not copied to ${name}: ${reasonOf(error)}`);

@@ -5,3 +5,6 @@ import type { World } from "./world.ts";
  * output. The content of a stream is not counted.
  */
 export const meters = new WeakMap<World, (line: string, bytes: number) => void>();
+
+/** Sees the path of each file that tailmox reads, on its own node too. */
+export const readMeters = new WeakMap<World, (path: string) => void>();

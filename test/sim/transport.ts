@@ -20,7 +20,7 @@ import {
 import { isInPve } from "./database.ts";
 import { FAULT_TEXT, faults, resultOf } from "./faults.ts";
 import { passesFirewall } from "./firewall.ts";
-import { meters } from "./meter.ts";
+import { meters, readMeters } from "./meter.ts";
 import { AUTHKEY } from "./node.ts";
 import { processFile } from "./processes.ts";
 import { ARCHIVE_ENDS } from "./programs/archive-copies.ts";
@@ -315,11 +315,13 @@ export function transportOf(
     run,
     spawn,
     watch,
-    text: (path) =>
-      onFiles(
+    text(path) {
+      readMeters.get(caller.node.world)?.(path);
+      return onFiles(
         path,
         (node) => processFile(node, caller.process, path) ?? measurementsFile(node, path) ?? node.read(path),
-      ),
+      );
+    },
     list: (path) => onFiles(path, (node) => node.list(path)),
     // corosync's key is the only file that is not text.
     write: (path, content) =>

@@ -30,19 +30,34 @@ export const backupListingPart: Part = {
 
 const titleOf = (node: string) => `record the backups that ${node} can reach`;
 
-/** Returns the work that makes a node's record current, or undefined if it is. `host` is that node. */
-export async function planListing(cluster: Cluster, host: Reader, node: string) {
+/**
+ * Returns the work that makes a node's record current, or undefined if it is. `host` is that node. With `only`, it chooses
+ * again for no other guest than the one with that VMID, and leaves the rest to the node's timer.
+ */
+export async function planListing(cluster: Cluster, host: Reader, node: string, only?: string) {
   const [facts, config] = await Promise.all([readClusterFacts(cluster.here), cluster.config()]);
   const dependent = dependentGuests(facts, node);
   const occasion = await readOccasion(host, facts, node, dependent);
   if (facts.listings.some((one) => one.id === node && one.occasion === occasion)) return undefined;
+  const before = only === undefined ? undefined : facts.listings.find(({ id }) => id === node);
+  const isKept = (guest: string) => before !== undefined && guest !== only;
   return async () => {
-    const found = await readListing(host, facts, await readSetups(config, dependent), {
+    const ids = dependent.filter((id) => !isKept(id));
+    const found = await readListing(host, facts, await readSetups(config, ids), {
       choose: (...args) => chooseWithoutPoints(cluster, ...args),
     });
     await cluster.state(BACKUP_LISTINGS_STATE).update({ what: titleOf(node), undo: "nothing" }, (current) => {
       const others = (current?.listings ?? []).filter(({ id }) => id !== node && config.members.has(id));
-      const listings = [...others, { id: node, occasion, ...found }];
+      const kept = before && (current?.listings.find(({ id }) => id === node) ?? before);
+      const own = kept
+        ? {
+            ...kept,
+            archives: [...kept.archives.filter((one) => one.restore && isKept(one.guest)), ...found.archives],
+            skipped: [...kept.skipped.filter((one) => isKept(one.guest)), ...found.skipped],
+            unreadable: found.unreadable,
+          }
+        : { id: node, occasion, ...found };
+      const listings = [...others, own];
       return { listings: listings.sort((a, b) => a.id.localeCompare(b.id)) };
     });
   };
