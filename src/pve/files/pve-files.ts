@@ -70,10 +70,22 @@ export const parseGuestNumbers = rememberLast((text: string): ReadonlyMap<string
   return list && new Map(Object.entries(list.ids).map(([id, { node }]) => [id, node]));
 }, 8);
 
+/** By VMID, a number that changes whenever the guest's configuration is written (docs/dev/facts/proxmox.md#noticing-changes). */
+export async function readGuestVersions(reader: Reader): Promise<ReadonlyMap<string, number | undefined>> {
+  return versionsIn((await reader.text("/etc/pve/.vmlist")) ?? "");
+}
+
+const versionsIn = rememberLast((text: string) => {
+  const ids = vmlistJson.safeParse(parseJson(text)).data?.ids ?? {};
+  return new Map(Object.entries(ids).map(([id, { version }]) => [id, version]));
+});
+
 /** pmxcfs omits `ids` if there are no guests (docs/dev/facts/proxmox.md#cluster-file-system). */
 const vmlistJson = z.object({
   version: z.int(),
-  ids: z.record(z.string().regex(/^\d+$/), z.object({ node: z.string() })).default({}),
+  ids: z
+    .record(z.string().regex(/^\d+$/), z.object({ node: z.string(), version: z.number().optional() }))
+    .default({}),
 });
 
 /** Directories below priv/ whose files are named after something other than a storage. */

@@ -4,6 +4,7 @@ import { expect, test } from "bun:test";
 import { readMeters } from "../../sim/meter.ts";
 import { type Simulator, simulate } from "../../sim/simulator.ts";
 import { backUpNow, container, copiesOn, copyNow, loadPair, PAIR, switchCopies } from "../backups/pair.ts";
+import { failover } from "../failover/on-simulator.ts";
 
 const idsOf = (count: number) => Array.from({ length: count }, (_, index) => String(100 + index));
 
@@ -27,4 +28,21 @@ test("a night's backups read as much for each of six guests as for each of two",
       return reads.length / count;
     });
   expect(await readsPerGuest(6)).toBeLessThanOrEqual(1.1 * (await readsPerGuest(2)));
+});
+
+test("a failover on LVM-thin reads as much for each of twelve guests as for each of three", async () => {
+  // Each start writes a new generation ID, which wakes the service of the jobs.
+  const configOf = (id: string) =>
+    `vmgenid: 11111111-1111-1111-1111-111111111${id}\nstartup: order=${id},up=5\n`;
+  const readsPerGuest = (count: number) =>
+    simulate(PAIR, async (sim) => {
+      await Promise.all(
+        idsOf(count).map((id) => sim.addGuest(id, { replicas: ["pve2"], config: configOf(id) })),
+      );
+      await sim.crash("pve1");
+      const reads = await readsDuring(sim, () => sim.run("pve2", failover({ all: true })));
+      expect(sim.node("pve2").running.size).toBe(count);
+      return reads.length / count;
+    });
+  expect(await readsPerGuest(12)).toBeLessThanOrEqual(1.1 * (await readsPerGuest(3)));
 });

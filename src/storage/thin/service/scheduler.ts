@@ -8,9 +8,16 @@ import type { Cluster } from "../../../cluster/cluster.ts";
 import { obstacleOf, reasonOf } from "../../../errors.ts";
 import { clock } from "../../../host/clock.ts";
 import { THIN_JOBS_FILE } from "../../../pve/files/job-files.ts";
+import { readGuestVersions } from "../../../pve/files/pve-files.ts";
 import { readMembers } from "../../../pve/membership.ts";
 import type { ClusterConfig } from "../../../pve/nodes.ts";
-import { isSameReplica, jobsOf, kindOfJob, type ReplicationJob } from "../../../pve/replication/jobs.ts";
+import {
+  guestOfJob,
+  isSameReplica,
+  jobsOf,
+  kindOfJob,
+  type ReplicationJob,
+} from "../../../pve/replication/jobs.ts";
 import { nextRunMs } from "../../../pve/replication/schedule.ts";
 import { isSyncing, startRun } from "../../../pve/replication/thin-jobs.ts";
 import { readThinStates, THIN_STATES_DIR, type ThinState } from "../../../pve/replication/thin-state.ts";
@@ -46,6 +53,8 @@ export class Scheduler {
   private version: string | undefined;
   /** When every job was last found to match its guest. */
   private matched: { readonly version: string | undefined; readonly atMs: number } | undefined;
+  /** By job, what it and its guest's entry in .vmlist were when they were last found to match. */
+  private matches = new Map<string, { readonly seen: string; readonly atMs: number }>();
 
   constructor(private readonly cluster: Cluster) {}
 
@@ -129,20 +138,36 @@ export class Scheduler {
     return { chores, due, hasJobs: jobs.length > 0, nextMs: Math.min(...times.map(({ ms }) => ms)) };
   }
 
-  /** Reading every guest is most of a round's work. .vmlist changes whenever a guest's configuration is written. */
+  /**
+   * Reading every guest would be most of a round's work, and a failover causes a round for each guest. So this reads only
+   * those that .vmlist shows to have been written. `start` reads a guest again before its run.
+   */
   private async followGuests(cluster: Cluster, config: ClusterConfig): Promise<(() => Promise<void>)[]> {
     const { matched, version } = this;
     if (matched && matched.version === version && clock.monotonic() - matched.atMs < REREAD_MS) return [];
     this.matched = undefined;
     const chores: (() => Promise<void>)[] = [];
     let isMatched = true;
+    const [earlier, versions] = [this.matches, await readGuestVersions(cluster.here)];
+    this.matches = new Map();
     for (const job of config.jobs.filter(({ id }) => kindOfJob(id) === "thin")) {
+      const guest = guestOfJob(job.id);
+      const seen = JSON.stringify([job.settings, config.homes.get(guest), versions.get(guest)]);
+      const last = versions.get(guest) === undefined ? undefined : earlier.get(job.id);
+      if (last?.seen === seen && clock.monotonic() - last.atMs < REREAD_MS) {
+        this.matches.set(job.id, last);
+        continue;
+      }
       const fate = await fateOf(config, job, false);
-      if (fate.kind === "unchanged") continue;
+      if (fate.kind === "unchanged") {
+        this.matches.set(job.id, { seen, atMs: clock.monotonic() });
+        continue;
+      }
       isMatched = false;
       if (fate.kind !== "unsettled") chores.push(() => applyFate(cluster, job, fate));
     }
-    if (isMatched) this.matched = { version, atMs: clock.monotonic() };
+    const atMs = Math.min(clock.monotonic(), ...[...this.matches.values()].map((one) => one.atMs));
+    if (isMatched) this.matched = { version, atMs };
     return chores;
   }
 
