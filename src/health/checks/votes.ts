@@ -251,20 +251,33 @@ function noShell({ members }: InspectedCluster): Finding[] {
   const here = members.find((member) => member.here);
   return members
     .filter(({ silent }) => silent === "refused" || silent === "shut out")
-    .map(({ name, address }) => ({
-      id: "no-shell",
-      level: "broken",
-      members: [name],
-      what: `root cannot log in to ${name} over SSH`,
-      why: "Proxmox needs SSH for migration, replication and consoles. No other check could be run on that node.",
-      // Root's keys are in /etc/pve: while that is away or hangs, nobody gets in.
-      fix:
-        (here?.firewall.cluster.enabled && inTailnetRange(address)
+    .map(({ id, name, address, silent }): Finding => {
+      const common = {
+        id: "no-shell",
+        level: "broken",
+        members: [name],
+        why: "Proxmox needs SSH for migration, replication and consoles. No other check could be run on that node.",
+      } as const;
+      const firewall =
+        here?.firewall.cluster.enabled && inTailnetRange(address)
           ? `run tailmox up on ${here.name}, which adds any rules that the Proxmox firewall of ${name} lacks. Otherwise, `
-          : "") +
-        `on ${name}: tailmox doctor; if it finds nothing: pvecm updatecerts. ` +
-        `Then test from another node: ssh -o HostKeyAlias=${name} root@${address} true`,
-    }));
+          : "";
+      // corosync goes on counting a node for some seconds after its power has failed. New keys would not help then.
+      if (silent === "refused" && here?.echoes.get(id)?.rttMs.length === 0)
+        return {
+          ...common,
+          what: `${name} answers neither SSH nor pings, and may have failed just now`,
+          fix: `run tailmox status again in half a minute. If it shows the same, ${firewall}check the connection: tailmox check ${name}`,
+        };
+      return {
+        ...common,
+        what: `root cannot log in to ${name} over SSH`,
+        // Root's keys are in /etc/pve: while that is away or hangs, nobody gets in.
+        fix:
+          `${firewall}on ${name}: tailmox doctor; if it finds nothing: pvecm updatecerts. ` +
+          `Then test from another node: ssh -o HostKeyAlias=${name} root@${address} true`,
+      };
+    });
 }
 
 /** A failed QDevice host goes unnoticed until a node fails as well. */

@@ -110,6 +110,16 @@ test("a failed SSH login points to the firewall if that is enabled", () => {
   expect(fixWith("")).toStartWith("on pve2: tailmox doctor");
 });
 
+test("a node that corosync still counts after a power failure gets no advice about its keys", () => {
+  const fixWith = (silent: "refused" | "shut out", ...rttMs: number[]) =>
+    find({ pve1: { echoes: new Map([[2, { sent: 1, rttMs, big: rttMs.length }]]) }, pve2: { silent } }).find(
+      ({ id }) => id === "no-shell",
+    )?.fix;
+  expect(fixWith("refused")).toMatch(/^run tailmox status again.*: tailmox check pve2$/);
+  expect(fixWith("refused", 20)).toContain("pvecm updatecerts");
+  expect(fixWith("shut out")).toContain("pvecm updatecerts");
+});
+
 test("settings that can cut the cluster off are named with the command that ends them", () => {
   const prefs = parsePrefs('{"ShieldsUp": true, "CorpDNS": true, "AutoUpdate": {"Apply": true}}');
   expect(find({ pve2: { prefs } }).map(({ fix }) => fix)).toEqual([
