@@ -124,7 +124,7 @@ export function historyLines({ guests }: Figures, nowMs: number): string[] {
 }
 
 /** Is there room? */
-export function spaceLines({ pools, poolsUnknownOn }: Figures): string[] {
+export function spaceLines({ pools, poolsUnknownOn }: Pick<Figures, "pools" | "poolsUnknownOn">): string[] {
   return [
     ...pools.flatMap(poolLines),
     ...(poolsUnknownOn.length > 0 ? paragraph(`Space on ${listed(poolsUnknownOn)}: unknown.`) : []),
@@ -134,11 +134,20 @@ export function spaceLines({ pools, poolsUnknownOn }: Figures): string[] {
 function poolLines(pool: PoolFigures): string[] {
   const { node, freeBytes, level, trend } = pool;
   const fill = `${pool.pool} is ${fillPercent(pool)} % full, ${size(freeBytes)} free`;
-  const parts = shownParts(pool).map(({ part, bytes }) => `${PART_NAMES[part]} ${size(bytes)}`);
   return [
     ...paragraph(`Space on ${node}: ${fill}; ${trend}.`),
-    ...(level === "good" ? [] : wrap(`It holds: ${parts.join(", ")}.`, "  ", "  ")),
+    ...(level === "good" ? [] : wrap(contentsOf(pool), "  ", "  ")),
   ];
+}
+
+function contentsOf(pool: PoolFigures): string {
+  const shown = shownParts(pool);
+  const known = shown.flatMap(({ part, bytes }) =>
+    part === "unmeasured" ? [] : `${PART_NAMES[part]} ${size(bytes)}`,
+  );
+  if (known.length === 0) return "What it holds has not been measured yet.";
+  const rest = shown.find(({ part }) => part === "unmeasured");
+  return `It holds: ${known.join(", ")}.${rest ? ` Another ${size(rest.bytes)} has not been measured yet.` : ""}`;
 }
 
 /** What do I type in an outage, and where? */
