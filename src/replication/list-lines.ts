@@ -27,9 +27,12 @@ export function listLines(
   const fates = new Map(
     sites?.known.flatMap(({ ifLost }) => ifLost.guests ?? []).map((fate) => [fate.guest, fate]),
   );
+  // The owner has decided that these get no replica, so there is nothing to fix.
+  const excluded = figures?.guests?.flatMap(({ guest, state }) => (state === "excluded" ? guest : [])) ?? [];
+  const fixable = rows.filter(({ guest }) => !excluded.includes(guest));
   const table = [
     { cells: ["guest", "node", "replica", "last sync", "history"], verdict: "if its node fails", notes: [] },
-    ...rows.flatMap((row) => tableRows(row, nowMs, fates.get(row.guest))),
+    ...rows.flatMap((row) => tableRows(row, nowMs, fixable.includes(row) ? fates.get(row.guest) : undefined)),
   ];
   // A cluster without restore points needs no column for them.
   const hasHistory = rows.some(({ history }) => typeof history?.days === "number");
@@ -50,7 +53,7 @@ export function listLines(
     ...ofSites,
     ...(ofSites.length > 1 ? [""] : []),
     ...(figures ? verdictLines(figures) : []),
-    ...[...reachNotes(rows), ...fixes(rows)].flatMap((line) => wrap(line, "", "  ")),
+    ...[...reachNotes(rows), ...fixes(rows, fixable)].flatMap((line) => wrap(line, "", "  ")),
   ];
 }
 
@@ -157,8 +160,8 @@ function reachNotes(rows: readonly GuestRow[]): string[] {
 }
 
 /** Guests with the same fix share a line. The fixes of an unreachable node's guests would have to be run on that node. */
-function fixes(rows: readonly GuestRow[]): string[] {
-  const all = rows.flatMap(({ guest, answered, protection, replicas, firstCopies: syncs }) => {
+function fixes(rows: readonly GuestRow[], fixable: readonly GuestRow[]): string[] {
+  const all = fixable.flatMap(({ guest, answered, protection, replicas, firstCopies: syncs }) => {
     const isPaused = replicas.some(({ place, paused }) => paused && place === protection?.node);
     const isWaiting =
       protection?.source === "none" && (awaitedSync(syncs, guest) || protection.verdict === "unknown");

@@ -5,6 +5,7 @@
 
 import { type Outlook, type PlannedBackup, planBackups, previewCopies } from "../backups/index.ts";
 import { type ClusterFacts, readClusterFacts } from "../cluster/guests/cluster-facts.ts";
+import { hasNoReplicaTag } from "../cluster/replicas/remembered.ts";
 import { canReplicate } from "../cluster/storages/kinds.ts";
 import { backingOf, isAtSiteOf } from "../cluster/storages/locate.ts";
 import { formatGuests, wrap } from "../format.ts";
@@ -157,6 +158,7 @@ async function withoutReplica(facts: Facts, copied: readonly PlannedBackup[]): P
     (one) =>
       isAmong(copied, one) ||
       (one.setup.disks.some(({ isShared }) => !isShared) &&
+        !(hasNoReplicaTag(one.setup) && isUnprotected(one)) &&
         one.firstCopies.length === 0 &&
         one.protection.source !== "replica"),
   );

@@ -1,5 +1,6 @@
 /** Which guests and disks get scheduled restore points. */
 
+import { hasNoReplicaTag } from "../../cluster/replicas/remembered.ts";
 import { hasTag, isImage, isReplicated, isSet, systemDiskOf, volumesOf } from "../../pve/guests/config.ts";
 import type { GuestSetup } from "../../pve/guests/guest.ts";
 import { type GuestSnapshot, NO_POINTS_TAG } from "../../pve/guests/snapshots.ts";
@@ -77,6 +78,11 @@ export function whyNoPoints(guest: GuestSetup & Partial<Circumstances>): Unfit |
   );
 }
 
+/** Whether only a replica, or a disk that could have one, would give points to a guest whose tag declines a replica. */
+export function doesWithoutPoints(guest: GuestSetup & Partial<Circumstances>): boolean {
+  return hasNoReplicaTag(guest) && (whyNoDriver(guest) ?? whyUnwatched(guest)) !== undefined;
+}
+
 export interface Circumstances {
   readonly blocker: Blocker | undefined;
   /** Its disks are in a thin pool, which a snapshot could fill, and no job of the guest makes tailmox watch that pool. */
@@ -107,11 +113,15 @@ interface Unfit {
   readonly instead: string;
 }
 
-export function whyBlocked({ id }: GuestSetup, { snapshot, hasJob }: Blocker): Unfit {
+export function whyBlocked(guest: GuestSetup, { snapshot, hasJob }: Blocker): Unfit {
+  const { id } = guest;
   const deletion = `delete that snapshot once you no longer need it: tailmox restore ${id} ${snapshot} --delete`;
   return {
     why: `snapshot ${snapshot} is on a disk that is not replicated, where Proxmox cannot roll back past a restore point`,
-    instead: hasJob ? deletion : `replicate the guest (tailmox replicate ${id} NODE), or ${deletion}`,
+    instead:
+      hasJob || hasNoReplicaTag(guest)
+        ? deletion
+        : `replicate the guest (tailmox replicate ${id} NODE), or ${deletion}`,
   };
 }
 

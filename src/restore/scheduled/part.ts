@@ -32,7 +32,7 @@ import type { Retention } from "../../state/settings/retention.ts";
 import type { Settings } from "../../state/settings/settings.ts";
 import { propertiesOn } from "../../storage/properties.ts";
 import { type Duties, readDuties, retentionIn } from "./duties.ts";
-import { wantsPoints, whyNoDriver, whyNoPoints } from "./eligible.ts";
+import { doesWithoutPoints, wantsPoints, whyNoDriver, whyNoPoints } from "./eligible.ts";
 import { describeExpired, listExpired } from "./expiry.ts";
 import { type PointGuest, readGuests } from "./guests.ts";
 import { LENGTHS, surplusOf } from "./retention.ts";
@@ -139,6 +139,7 @@ async function previewPoints({ cluster, settings }: PartContext): Promise<string
     return found ?? readGuests(config, name, undefined);
   });
   const guests = (await Promise.all(lists)).flat().filter(wantsPoints);
+  const expecting = guests.filter((guest) => !doesWithoutPoints(guest));
   const backedUp = await readBackedUp(cluster, settings);
   const surplus = guests.flatMap(({ points }) => surplusOf(retention, points, clock.now()));
   return [
@@ -161,10 +162,10 @@ async function previewPoints({ cluster, settings }: PartContext): Promise<string
           `!! ${name} does not answer. When it returns, it deletes the points that this does not keep.`,
       ),
     // It names no guest, because setup switches on their replication in the same plan.
-    ...(guests.some(({ isUnwatched }) => isUnwatched)
+    ...(expecting.some(({ isUnwatched }) => isUnwatched)
       ? ["!! A guest on LVM-thin gets no points until it is replicated (see tailmox replicate)."]
       : []),
-    ...guests.flatMap((guest) => {
+    ...expecting.flatMap((guest) => {
       const unfit = whyNoPoints({ ...guest, isUnwatched: false });
       const isCovered = backedUp.includes(guest.id) && whyNoDriver(guest) !== undefined;
       return unfit

@@ -14,7 +14,7 @@ import { POINTS_STATE, POINTS_UNIT, type Trouble } from "../../state/records/res
 import type { Retention } from "../../state/settings/retention.ts";
 import { driver, type Run } from "../../storage/disks.ts";
 import { pointOf } from "../../storage/driver.ts";
-import { wantsPoints, whyBlocked, whyNoPoints } from "./eligible.ts";
+import { doesWithoutPoints, wantsPoints, whyBlocked, whyNoPoints } from "./eligible.ts";
 import type { PointGuest } from "./guests.ts";
 import { LENGTHS } from "./retention.ts";
 
@@ -165,7 +165,7 @@ export function adviceOn(
   isClustered: boolean,
 ): Problem[] {
   const { id, home, title, points, blocker } = guest;
-  const isWanted = retention !== undefined && wantsPoints(guest);
+  const isWanted = retention !== undefined && wantsPoints(guest) && !doesWithoutPoints(guest);
   const unfit = whyNoPoints(guest);
   const gap = unfit ?? (blocker && whyBlocked(guest, blocker));
   const lacking = guest.disks.flatMap(({ slot, dataset = "" }) =>

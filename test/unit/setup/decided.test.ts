@@ -1,0 +1,35 @@
+/** What the owner has decided about a guest is not brought up again. */
+
+import { expect, test } from "bun:test";
+import { diagnoseCluster } from "../../../src/health/doctor.ts";
+import { readReplicaList } from "../../../src/replication/list.ts";
+import { listLines } from "../../../src/replication/list-lines.ts";
+import { DEFAULT_STORAGES, type Home } from "../../sim/homes.ts";
+import type { Simulator } from "../../sim/simulator.ts";
+import { afterSetup } from "./home-story.ts";
+
+const homeWith = (guests: NonNullable<Home["guests"]>): Home => ({
+  storages: `${DEFAULT_STORAGES}dir: hdd\n\tpath /mnt/hdd\n\tcontent images,rootdir\n\n`,
+  guests,
+  sizes: { hdd: [4000] },
+});
+const ON_HDD = "onboot: 1\nrootfs: hdd:101/vm-101-disk-0.raw,size=8G\n";
+
+async function findingsAboutGuests(sim: Simulator): Promise<string[]> {
+  const { findings } = await sim.run("pve1", (cluster) => diagnoseCluster(cluster, 8_000));
+  return findings.flatMap(({ id, guest, guests }) => ((guest ?? guests) ? id : []));
+}
+
+test("a guest with the tag tailmox-no-replica is not told to replicate, or warned about restore points", () => {
+  const tag = "tags: tailmox-no-replica\n";
+  const guests = { 100: `${tag}scsi0: local-lvm:vm-100-disk-0,size=8G\n`, 101: tag + ON_HDD };
+  return afterSetup(homeWith(guests), async ({ sim, screen }) => {
+    expect(screen.split("Plan for the cluster")[1]).not.toMatch(/To replicate|no points until|No points are/);
+    expect(screen).toMatch(/backups +not needed/);
+    expect(await findingsAboutGuests(sim)).toEqual([]);
+    const { guests: rows, sites, figures } = await sim.run("pve1", readReplicaList);
+    const list = listLines(rows, sim.clock.now(), sites, figures).join("\n");
+    expect(list).toContain("excluded by their tags");
+    expect(list).not.toContain("Fix");
+  });
+});
