@@ -55,10 +55,11 @@ export async function readMoves(
   });
 }
 
-/** Only a guest that somebody means to replicate causes a finding. */
+/** Only a guest that somebody means to replicate causes a finding. For one with a nightly backup, only `setup` offers the move. */
 export async function readMoveFindings(cluster: Cluster, configs: GuestConfigs): Promise<Finding[]> {
   const isAutomatic = configs.cluster.settings.peek(AUTO_REPLICATE) === true;
-  const isMeant = (id: string) => isAutomatic || jobsOf(configs.cluster, id).length > 0;
+  const isBackedUp = (id: string) => configs.cluster.backupCopies.some(({ guest }) => guest === id);
+  const isMeant = (id: string) => (isAutomatic && !isBackedUp(id)) || jobsOf(configs.cluster, id).length > 0;
   if (!configs.guests.some(({ id }) => isMeant(id))) return [];
   const moves = (await readMoves(cluster, configs)).filter(({ plan }) => isMeant(plan.guest.id));
   return moves.map((move) => {

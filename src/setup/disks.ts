@@ -49,9 +49,7 @@ export const disksStage: Stage = {
     const chosen = ids ? offers.filter(({ id }) => ids.includes(id)) : byDefault;
     for (const { step, kind } of guide ? [] : offers.filter((one) => !chosen.includes(one))) {
       const how =
-        kind === "conversion"
-          ? `add --accept-risk ${REPLACE_POOL}`
-          : "run tailmox doctor --fix on a terminal";
+        kind === "conversion" ? `add --accept-risk ${REPLACE_POOL}` : "run tailmox setup on a terminal";
       ui.progress.note(`To ${step.title}, ${how}.`);
     }
     const steps = chosen.map(({ step }) => step);

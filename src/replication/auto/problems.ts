@@ -5,6 +5,8 @@ import { isSameSite, siteOf } from "../../cluster/sites/sites.ts";
 import { summaryOf, type UserError } from "../../errors.ts";
 import { formatGuests } from "../../format.ts";
 import { systemDiskOf } from "../../pve/guests/config.ts";
+import { wantsBackup } from "../../replica-plan/backup.ts";
+import { planReplica, stepOf } from "../../replica-plan/plan.ts";
 import { skipSteps } from "../../replica-plan/skip.ts";
 import type { Problem } from "../../state/problem.ts";
 import type { BackupCopy } from "../../state/records/backup-copies.ts";
@@ -101,7 +103,7 @@ function loss(view: ClusterView, one: Surveyed, job: LostJob, errors: readonly U
 
 /** A guest that is about to get its first replica is no finding. */
 function gap(
-  { settings }: ClusterView,
+  { settings, config }: ClusterView,
   one: Surveyed,
   errors: readonly UserError[],
   copies: readonly BackupCopy[],
@@ -127,6 +129,11 @@ function gap(
     ({ guest, from, last }) => guest === one.guest.id && from === one.guest.home && last,
   );
   const isUrgent = isCovered && !isDeliberate && !isBackedUp && !codes.includes("E_MEMBER_UNREACHED");
+  // If its disks rule a replica out, the nightly backup is what the owner has chosen, and that has findings of its own.
+  const isRuledOut = [...config.members.keys()]
+    .filter((name) => name !== one.guest.home && isSameSite(settings, one.guest.home, name) !== true)
+    .every((name) => stepOf(planReplica(one.guest, config, name)) === "none");
+  if (isRuledOut && !isUrgent && settings.peek(BACKUP_COPIES) && wantsBackup(one.guest)) return [];
   const without = settings.peek(BACKUP_COPIES) ? "both a replica and a nightly backup" : "a replica";
   const fix = `${fixesOf(errors)}. To do without ${without}, add the tag ${NO_REPLICA_TAG}`;
   return [

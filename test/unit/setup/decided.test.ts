@@ -5,8 +5,10 @@ import { diagnoseCluster } from "../../../src/health/doctor.ts";
 import { readReplicaList } from "../../../src/replication/list.ts";
 import { listLines } from "../../../src/replication/list-lines.ts";
 import { DEFAULT_STORAGES, type Home } from "../../sim/homes.ts";
+import { configOn } from "../../sim/programs/guests.ts";
 import type { Simulator } from "../../sim/simulator.ts";
-import { afterSetup } from "./home-story.ts";
+import { afterSetup, passNight } from "./home-story.ts";
+import { owner, runSetup } from "./simulated.ts";
 
 const homeWith = (guests: NonNullable<Home["guests"]>): Home => ({
   storages: `${DEFAULT_STORAGES}dir: hdd\n\tpath /mnt/hdd\n\tcontent images,rootdir\n\n`,
@@ -33,3 +35,13 @@ test("a guest with the tag tailmox-no-replica is not told to replicate, or warne
     expect(list).not.toContain("Fix");
   });
 });
+
+test("a guest whose move was declined and whose backup was accepted is no finding, and setup can still move it", () =>
+  afterSetup(homeWith({ 101: ON_HDD }), async ({ sim }) => {
+    await sim.applySettings();
+    expect(await findingsAboutGuests(sim)).toEqual([]);
+    await passNight(sim);
+    expect(await findingsAboutGuests(sim)).toEqual([]);
+    await runSetup(sim, { guide: owner(sim, [/Which of these changes/, "+101"]) });
+    expect(configOn(sim.node("pve1"), "101").text).toContain("rootfs: local-lvm:");
+  }));
