@@ -35,7 +35,7 @@ test("files in the directory that the executable is started in have no say", asy
   } finally {
     await rm(folder, { recursive: true });
   }
-}, 120_000);
+});
 
 test("a compiled executable imports shell and Perl scripts as their text", async () => {
   const folder = await mkdtemp("/tmp/tailmox-scripts-");
@@ -53,7 +53,7 @@ test("a compiled executable imports shell and Perl scripts as their text", async
   } finally {
     await rm(folder, { recursive: true });
   }
-}, 120_000);
+});
 
 test("each commit has a version of its own, and so has what is not committed", async () => {
   const folder = await mkdtemp("/tmp/tailmox-sources-");

@@ -30,7 +30,7 @@ describe("the Debian package", () => {
     const paths = [await make("one"), await make("two")];
     const [one, two] = await Promise.all(paths.map((path) => readFile(path)));
     expect(one?.equals(two ?? Buffer.of())).toBe(true);
-  }, 120_000);
+  });
 
   test.skipIf(without("lintian"))(
     "has no problem that lintian reports",
@@ -158,21 +158,17 @@ test("bash completes commands, flags, values and topics", async () => {
   }
 });
 
-test.skipIf(without("zsh"))(
-  "zsh completes them, too, typed into a terminal",
-  async () => {
-    await writeFile(join(folder, "_tailmox"), zshCompletion());
-    const typing = OFFERED.map(
-      ([typed, completed]) => `zpty -w -n z $'tailmox ${typed}\\t'; zpty -r z out '*${completed}*'
+test.skipIf(without("zsh"))("zsh completes them, too, typed into a terminal", async () => {
+  await writeFile(join(folder, "_tailmox"), zshCompletion());
+  const typing = OFFERED.map(
+    ([typed, completed]) => `zpty -w -n z $'tailmox ${typed}\\t'; zpty -r z out '*${completed}*'
 zpty -w -n z $'\\x15'`,
-    );
-    // Reads until what is wanted has come; what never comes ends with the time.
-    const script = `zmodload zsh/zpty; zpty z zsh -f -i
+  );
+  // Reads until what is wanted has come; what never comes ends with the time.
+  const script = `zmodload zsh/zpty; zpty z zsh -f -i
 zpty -w z 'PS1=; fpath=(${folder} $fpath); autoload -U compinit; compinit -u -D; echo REA""DY'
 zpty -r z out '*READY*'
 ${typing.join("\n")}
 echo all`;
-    expect((await run(["zsh", "-f", "-c", script], { timeoutMs: 150_000 })).stdout).toBe("all\n");
-  },
-  180_000,
-);
+  expect((await run(["zsh", "-f", "-c", script], { timeoutMs: 150_000 })).stdout).toBe("all\n");
+});

@@ -54,32 +54,28 @@ const played = process.env.TAILMOX_FAULTS
       6,
     );
 
-test.each(played)(
-  "%s during %s",
-  (operation, kind) => {
-    // A second failover needs a fifth vote.
-    const others = operation === "failover" ? ["pve4", "pve5"] : ["pve4"];
-    const namedSites = { home: ["pve1", "pve2", "pve3"], others };
-    return simulate({ nodes: 3 + others.length, namedSites }, async (sim) => {
-      const { past = NEEDS[operation], begin } = SCENES[kind];
-      await addGuest(sim, past);
-      const end = await begin?.(sim);
-      expect(await kindsNow(sim, kind)).toContain(kind);
-      const outcome = await errorOf(PLAYS[operation](sim, homeOf(sim).name));
-      if (typeof outcome !== "boolean" && !(outcome instanceof UserError)) throw outcome;
-      const mayBegin = !["waits", "refused"].includes(verdictFor(operation, kind));
-      const isException = Object.values(DECIDED_ELSEWHERE).flat().includes(`${operation} during ${kind}`);
-      expect(outcome === true, reasonOf(outcome)).toBe(mayBegin !== isException);
-      for (const { name, isOn } of sim.nodes) if (!isOn) await sim.boot(name);
-      if (typeof end === "function") end();
-      await finishSwitch(sim);
-      await until(
-        () => disabledJobs(sim).length === 0 && !sim.node("pve3").read(HA_RESOURCES)?.includes("ignored"),
-      );
-    });
-  },
-  60_000,
-);
+test.each(played)("%s during %s", (operation, kind) => {
+  // A second failover needs a fifth vote.
+  const others = operation === "failover" ? ["pve4", "pve5"] : ["pve4"];
+  const namedSites = { home: ["pve1", "pve2", "pve3"], others };
+  return simulate({ nodes: 3 + others.length, namedSites }, async (sim) => {
+    const { past = NEEDS[operation], begin } = SCENES[kind];
+    await addGuest(sim, past);
+    const end = await begin?.(sim);
+    expect(await kindsNow(sim, kind)).toContain(kind);
+    const outcome = await errorOf(PLAYS[operation](sim, homeOf(sim).name));
+    if (typeof outcome !== "boolean" && !(outcome instanceof UserError)) throw outcome;
+    const mayBegin = !["waits", "refused"].includes(verdictFor(operation, kind));
+    const isException = Object.values(DECIDED_ELSEWHERE).flat().includes(`${operation} during ${kind}`);
+    expect(outcome === true, reasonOf(outcome)).toBe(mayBegin !== isException);
+    for (const { name, isOn } of sim.nodes) if (!isOn) await sim.boot(name);
+    if (typeof end === "function") end();
+    await finishSwitch(sim);
+    await until(
+      () => disabledJobs(sim).length === 0 && !sim.node("pve3").read(HA_RESOURCES)?.includes("ignored"),
+    );
+  });
+});
 
 test.each([...OPERATIONS])("the records that %s does not read cannot hinder it", (operation) => {
   const hindersAny = (...kinds: Activity["kind"][]) => kinds.some((kind) => mayHinder(operation, kind));

@@ -20,7 +20,7 @@ test("every command line in its documentation has the same meaning", async () =>
   const meanings: Record<string, string | undefined> = {};
   for (const line of Object.keys(documented)) meanings[line] = await meaningOf(line);
   expect(meanings).toEqual(documented);
-}, 120_000);
+});
 
 /** The recording has each command with its required arguments, and each flag with a sample value and its parsed form. */
 describe.each(Object.entries<Record<string, unknown>>(released.commands))("tailmox %s", (line, flags) => {

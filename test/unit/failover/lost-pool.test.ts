@@ -92,7 +92,6 @@ test.each(FAULTS)(
       await passDays(sim, 0.5);
       expect(await typeCommand(sim, "pve1", "doctor")).toMatchObject({ exitCode: 0 });
     }),
-  120_000,
 );
 
 describe.each([
@@ -187,5 +186,5 @@ describe.each([
       await sim.run("pve2", failover({ guests: ["100"] }));
       expect([sim.runningOn("100"), dataOf(sim)]).toEqual([["pve2"], synced]);
     });
-  }, 120_000);
+  });
 });

@@ -18,27 +18,23 @@ import {
 import { before, failing, failover, records } from "./on-simulator.ts";
 
 describe("a failover from a backup", () => {
-  test.each(KINDS)(
-    "restores %s, wherever it is killed",
-    async (_, kind, type) => {
-      const kills = await killAtEachChange(LAYOUT, async (sim, interrupted) => {
-        const { saved, unsaved } = await backedUp(sim, kind, type);
-        await sim.crash("pve1");
-        await interrupted("pve2", failover());
-        expect((await sim.run("pve2", failover())).left).toEqual([]);
-        expect(openDisks(sim)).toEqual([saved]);
-        expect(volumesOn(sim, "pve2")).toEqual([`pve/vm-100-disk-${type === "pbs" ? 0 : 1}`]);
-        expect(configOf(sim).text).toContain("onboot: 1");
-        expect(configOf(sim).text).not.toContain("lock");
-        expect(sim.node("pve2").read(FIREWALL)).toBe("new rules\n");
-        expect(sim.logged(/systemd-run.* (?:qmrestore|qm create|pct restore) /)).toHaveLength(1);
-        expect(sim.whereIs(unsaved)).toHaveLength(1);
-        expectNoLeftovers(sim);
-      });
-      expect(kills).toBeGreaterThan(10);
-    },
-    120_000,
-  );
+  test.each(KINDS)("restores %s, wherever it is killed", async (_, kind, type) => {
+    const kills = await killAtEachChange(LAYOUT, async (sim, interrupted) => {
+      const { saved, unsaved } = await backedUp(sim, kind, type);
+      await sim.crash("pve1");
+      await interrupted("pve2", failover());
+      expect((await sim.run("pve2", failover())).left).toEqual([]);
+      expect(openDisks(sim)).toEqual([saved]);
+      expect(volumesOn(sim, "pve2")).toEqual([`pve/vm-100-disk-${type === "pbs" ? 0 : 1}`]);
+      expect(configOf(sim).text).toContain("onboot: 1");
+      expect(configOf(sim).text).not.toContain("lock");
+      expect(sim.node("pve2").read(FIREWALL)).toBe("new rules\n");
+      expect(sim.logged(/systemd-run.* (?:qmrestore|qm create|pct restore) /)).toHaveLength(1);
+      expect(sim.whereIs(unsaved)).toHaveLength(1);
+      expectNoLeftovers(sim);
+    });
+    expect(kills).toBeGreaterThan(10);
+  });
 
   test("gives the backup's age, and calls a time measured only after a test", () =>
     simulate(LAYOUT, async (sim) => {
@@ -318,26 +314,18 @@ describe("a failover from a backup", () => {
 });
 
 describe("a test failover from a backup", () => {
-  test.each(KINDS)(
-    "of %s leaves nothing behind, wherever it is killed",
-    async (_, kind, type) => {
-      const kills = await killAtEachChange(LAYOUT, async (sim, interrupted) => {
-        await backedUp(sim, kind, type);
-        const original = configOf(sim);
-        await interrupted("pve2", rehearse());
-        expect((await sim.run("pve2", rehearse()))?.guests).toMatchObject([{ guest: "100", ok: true }]);
-        expect([configOf(sim), sim.runningOn("100"), volumesOn(sim, "pve2")]).toEqual([
-          original,
-          ["pve1"],
-          [],
-        ]);
-        expect(sim.logged(/--force|--live-restore/)).toEqual([]);
-        expectNoLeftovers(sim);
-      });
-      expect(kills).toBeGreaterThan(5);
-    },
-    120_000,
-  );
+  test.each(KINDS)("of %s leaves nothing behind, wherever it is killed", async (_, kind, type) => {
+    const kills = await killAtEachChange(LAYOUT, async (sim, interrupted) => {
+      await backedUp(sim, kind, type);
+      const original = configOf(sim);
+      await interrupted("pve2", rehearse());
+      expect((await sim.run("pve2", rehearse()))?.guests).toMatchObject([{ guest: "100", ok: true }]);
+      expect([configOf(sim), sim.runningOn("100"), volumesOn(sim, "pve2")]).toEqual([original, ["pve1"], []]);
+      expect(sim.logged(/--force|--live-restore/)).toEqual([]);
+      expectNoLeftovers(sim);
+    });
+    expect(kills).toBeGreaterThan(5);
+  });
 
   test("starts the clone without a network and without the guest's disk on shared storage", () =>
     simulate(LAYOUT, async (sim) => {

@@ -254,4 +254,4 @@ test("a return that is killed is finished by the next pass", async () => {
     expect(sim.node("pve1").read(ADJUSTMENTS_FILE)).toBeUndefined();
   });
   expect(kills).toBeGreaterThan(2);
-}, 120_000);
+});

@@ -22,17 +22,12 @@ const lans = (sim: Simulator) =>
   );
 
 function it(title: string, body: (sim: Simulator) => Promise<void>) {
-  test(
-    title,
-    () =>
-      simulate(SITES, async (sim) => {
-        sim.interceptors.push((line) =>
-          line.includes("--showformat") ? { stdout: "installed" } : undefined,
-        );
-        await sim.enableNetwork();
-        await body(sim);
-      }),
-    30_000,
+  test(title, () =>
+    simulate(SITES, async (sim) => {
+      sim.interceptors.push((line) => (line.includes("--showformat") ? { stdout: "installed" } : undefined));
+      await sim.enableNetwork();
+      await body(sim);
+    }),
   );
 }
 

@@ -44,38 +44,31 @@ test("a list of used VMIDs is rewritten only if it lacks one", () => {
 });
 
 describe("with an enforced range of unique VMIDs", () => {
-  test.each(KINDS)(
-    "%s passes its test, and fails over",
-    (_, kind, type) =>
-      simulate(LAYOUT, async (sim) => {
-        const { saved } = await backedUp(sim, kind, type);
-        enforce(sim, "unique=1,upper=200", "100\n199\n");
-        await sim.run("pve2", rehearse());
-        expect(sim.logged(/(?:create|restore) 198 .*--tags tailmox-no-/)).toHaveLength(1);
-        await sim.crash("pve1");
-        await sim.run("pve2", failover());
-        expect([openDisks(sim), [...sim.node("pve2").db.guests.keys()]]).toEqual([[saved], ["100"]]);
-        expect(volumesOn(sim, "pve2")).toEqual([expect.stringContaining("-100-disk-")]);
-        expect(configOf(sim).text).not.toContain("tags");
-      }),
-    60_000,
+  test.each(KINDS)("%s passes its test, and fails over", (_, kind, type) =>
+    simulate(LAYOUT, async (sim) => {
+      const { saved } = await backedUp(sim, kind, type);
+      enforce(sim, "unique=1,upper=200", "100\n199\n");
+      await sim.run("pve2", rehearse());
+      expect(sim.logged(/(?:create|restore) 198 .*--tags tailmox-no-/)).toHaveLength(1);
+      await sim.crash("pve1");
+      await sim.run("pve2", failover());
+      expect([openDisks(sim), [...sim.node("pve2").db.guests.keys()]]).toEqual([[saved], ["100"]]);
+      expect(volumesOn(sim, "pve2")).toEqual([expect.stringContaining("-100-disk-")]);
+      expect(configOf(sim).text).not.toContain("tags");
+    }),
   );
 
-  test(
-    "a failover from a backup names a range that is used up, and works once it is wider",
-    () =>
-      simulate(LAYOUT, async (sim) => {
-        await backedUp(sim);
-        enforce(sim, "unique=1,upper=102", "100-101\n");
-        await sim.crash("pve1");
-        await errorOf(sim.run("pve2", failover()));
-        expect(said(sim)).toContain("no spare VMID");
-        sim.node("pve2").write("/etc/pve/datacenter.cfg", "next-id: enforce=1,unique=1,upper=103\n");
-        await sim.run("pve2", failover());
-        expect(sim.runningOn("100")).toEqual(["pve2"]);
-      }),
-    60_000,
-  );
+  test("a failover from a backup names a range that is used up, and works once it is wider", () =>
+    simulate(LAYOUT, async (sim) => {
+      await backedUp(sim);
+      enforce(sim, "unique=1,upper=102", "100-101\n");
+      await sim.crash("pve1");
+      await errorOf(sim.run("pve2", failover()));
+      expect(said(sim)).toContain("no spare VMID");
+      sim.node("pve2").write("/etc/pve/datacenter.cfg", "next-id: enforce=1,unique=1,upper=103\n");
+      await sim.run("pve2", failover());
+      expect(sim.runningOn("100")).toEqual(["pve2"]);
+    }));
 
   it("the clone of a replica boots, and uses none of the owner's VMIDs", async (sim) => {
     await sim.addGuest("100", { replicas: ["pve2"] });

@@ -87,18 +87,14 @@ describe("a certificate", () => {
       ]);
     }));
 
-  test(
-    "whose renewal fails causes an alert before it expires",
-    () =>
-      livedInPair({ storage: "thin", guests: [10e9] }, async (sim) => {
-        sim.node("pve1").write(CUSTOM, valid(sim, 8.9));
-        await passDays(sim, 1);
-        expect(alertsOf(sim)).toEqual([]);
-        await passDays(sim, 1);
-        expect(alertsOf(sim)).toEqual([expect.stringContaining("certificate of pve1 expires in 6 days")]);
-      }),
-    120_000,
-  );
+  test("whose renewal fails causes an alert before it expires", () =>
+    livedInPair({ storage: "thin", guests: [10e9] }, async (sim) => {
+      sim.node("pve1").write(CUSTOM, valid(sim, 8.9));
+      await passDays(sim, 1);
+      expect(alertsOf(sim)).toEqual([]);
+      await passDays(sim, 1);
+      expect(alertsOf(sim)).toEqual([expect.stringContaining("certificate of pve1 expires in 6 days")]);
+    }));
 });
 
 describe("a wrong clock", () => {
@@ -151,25 +147,21 @@ describe("a wrong clock", () => {
 });
 
 describe("a file system", () => {
-  test(
-    "that holds the root alerts when it is nearly full, again when it is full, and not before",
-    () =>
-      livedInPair({ storage: "thin", guests: [10e9] }, async (sim) => {
-        const fill = async (share: number) => {
-          sim.node("pve2").fileSystems.set("/var/lib/vz", { totalBytes: 70e9, otherBytes: share * 70e9 });
-          await passDays(sim, 0.25);
-          return alertsOf(sim);
-        };
-        expect(await fill(0.9)).toEqual([]);
-        expect(await fill(0.95)).toEqual([
-          expect.stringContaining("root file system of pve2 has only 3.5 GB of 70 GB free"),
-        ]);
-        expect(await fill(0.999)).toHaveLength(2);
-        await fill(0.5);
-        expect(await doctor(sim, /file-system/)).toEqual([]);
-      }),
-    120_000,
-  );
+  test("that holds the root alerts when it is nearly full, again when it is full, and not before", () =>
+    livedInPair({ storage: "thin", guests: [10e9] }, async (sim) => {
+      const fill = async (share: number) => {
+        sim.node("pve2").fileSystems.set("/var/lib/vz", { totalBytes: 70e9, otherBytes: share * 70e9 });
+        await passDays(sim, 0.25);
+        return alertsOf(sim);
+      };
+      expect(await fill(0.9)).toEqual([]);
+      expect(await fill(0.95)).toEqual([
+        expect.stringContaining("root file system of pve2 has only 3.5 GB of 70 GB free"),
+      ]);
+      expect(await fill(0.999)).toHaveLength(2);
+      await fill(0.5);
+      expect(await doctor(sim, /file-system/)).toEqual([]);
+    }));
 
   test.each([
     [

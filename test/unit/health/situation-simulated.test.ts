@@ -78,54 +78,50 @@ const editConfig = (sim: Simulator, id: string, edit: (text: string) => string) 
   sim.node("pve1").write(path, edit(sim.node("pve1").read(path) ?? ""));
 };
 
-test(
-  "following the last line of status leads from a site's failure back to normal",
-  () =>
-    simulate(TWO_AND_ONE, async (sim) => {
-      await sim.addGuest("100", { replicas: ["pve3"], config: "name: nextcloud\n" });
-      await sim.addGuest("104", {
-        on: "pve2",
-        replicas: ["pve3"],
-        config: "name: mail\nusb0: host=1234:5678\n",
-      });
-      await sim.addGuest("120", { config: "name: test\n" });
-      await sim.addGuest("130", { on: "pve3" });
-      const healthy = await statusOn(sim, "pve3");
-      expect(healthy).toMatchObject({ phase: "normal", command: undefined });
-      expect(healthy.lines).toContain("4 of 4 guests are running: 2 on pve1, 1 on pve2, 1 on pve3.");
+test("following the last line of status leads from a site's failure back to normal", () =>
+  simulate(TWO_AND_ONE, async (sim) => {
+    await sim.addGuest("100", { replicas: ["pve3"], config: "name: nextcloud\n" });
+    await sim.addGuest("104", {
+      on: "pve2",
+      replicas: ["pve3"],
+      config: "name: mail\nusb0: host=1234:5678\n",
+    });
+    await sim.addGuest("120", { config: "name: test\n" });
+    await sim.addGuest("130", { on: "pve3" });
+    const healthy = await statusOn(sim, "pve3");
+    expect(healthy).toMatchObject({ phase: "normal", command: undefined });
+    expect(healthy.lines).toContain("4 of 4 guests are running: 2 on pve1, 1 on pve2, 1 on pve3.");
 
-      await sim.wait(300_000);
-      await sim.crash("pve1");
-      await sim.crash("pve2");
-      const outage = await statusOn(sim, "pve3");
-      expect(outage.lines[0]).toBe("Site home (pve1, pve2) is unreachable. Quorum is lost.");
-      expect(outage.text).toContain(
-        "100 nextcloud pve1 can start on pve3 6 min ago 104 mail pve2 can start on pve3 5 min ago without usb0 120 test pve1 NOT PROTECTED",
-      );
-      expect(outage.lines.filter((line) => line.startsWith("!!"))).toEqual([]);
-      expect(outage.command).toBe("tailmox failover home");
+    await sim.wait(300_000);
+    await sim.crash("pve1");
+    await sim.crash("pve2");
+    const outage = await statusOn(sim, "pve3");
+    expect(outage.lines[0]).toBe("Site home (pve1, pve2) is unreachable. Quorum is lost.");
+    expect(outage.text).toContain(
+      "100 nextcloud pve1 can start on pve3 6 min ago 104 mail pve2 can start on pve3 5 min ago without usb0 120 test pve1 NOT PROTECTED",
+    );
+    expect(outage.lines.filter((line) => line.startsWith("!!"))).toEqual([]);
+    expect(outage.command).toBe("tailmox failover home");
 
-      await follow(sim, "pve3");
-      expect([sim.runningOn("100"), sim.runningOn("104")]).toEqual([["pve3"], ["pve3"]]);
-      const after = await statusOn(sim, "pve3");
-      expect(after).toMatchObject({ phase: "failed-over", command: null });
-      expect(await follow(sim, "pve3")).toBe("status");
-      expect(after.states).toEqual({ 100: "failed-over", 104: "failed-over", 120: "unprotected" });
-      expect(after.text).not.toMatch(/tailmox (failover|failback|remove)/);
-      const { lines } = await sim.run("pve3", (cluster) => diagnoseCluster(cluster, 8_000));
-      expect(lines.join(" ")).not.toContain("tailmox failover");
+    await follow(sim, "pve3");
+    expect([sim.runningOn("100"), sim.runningOn("104")]).toEqual([["pve3"], ["pve3"]]);
+    const after = await statusOn(sim, "pve3");
+    expect(after).toMatchObject({ phase: "failed-over", command: null });
+    expect(await follow(sim, "pve3")).toBe("status");
+    expect(after.states).toEqual({ 100: "failed-over", 104: "failed-over", 120: "unprotected" });
+    expect(after.text).not.toMatch(/tailmox (failover|failback|remove)/);
+    const { lines } = await sim.run("pve3", (cluster) => diagnoseCluster(cluster, 8_000));
+    expect(lines.join(" ")).not.toContain("tailmox failover");
 
-      await sim.boot("pve1");
-      await sim.boot("pve2");
-      await sim.wait(300_000);
-      // Nothing had to be saved, so only the record of the guests' settings still says where they belong.
-      expect(await statusOn(sim, "pve1")).toMatchObject({ phase: "returned", command: "tailmox failback" });
-      await follow(sim, "pve1");
-      expect([sim.runningOn("100"), sim.runningOn("104")]).toEqual([["pve1"], ["pve2"]]);
-      expect((await statusOn(sim, "pve3")).phase).toBe("normal");
-    }),
-  60_000,
-);
+    await sim.boot("pve1");
+    await sim.boot("pve2");
+    await sim.wait(300_000);
+    // Nothing had to be saved, so only the record of the guests' settings still says where they belong.
+    expect(await statusOn(sim, "pve1")).toMatchObject({ phase: "returned", command: "tailmox failback" });
+    await follow(sim, "pve1");
+    expect([sim.runningOn("100"), sim.runningOn("104")]).toEqual([["pve1"], ["pve2"]]);
+    expect((await statusOn(sim, "pve3")).phase).toBe("normal");
+  }));
 
 test("an outage hides its consequences from people, and keeps them in --json and in the exit code", () =>
   simulate({}, async (sim) => {
@@ -159,25 +155,21 @@ test("saved changes come before the failback, which would end the choice between
     expect([await follow(sim, "pve2"), await follow(sim, "pve2")]).toEqual(["failover", "failback"]);
   }));
 
-test(
-  "a guest without a replica starts from its backup, and its failback is advised",
-  () =>
-    simulate({}, async (sim) => {
-      addBackupStorage(sim, "nfs");
-      await addThinGuest(sim, "110", "vm", "");
-      backUp(sim, "110");
-      await sim.applySettings();
-      await sim.wait(7_200_000);
-      await sim.crash("pve1");
-      expect((await statusOn(sim, "pve2")).text).toMatch(/110 pve1 can start on pve\d a backup, 2 h/);
-      await follow(sim, "pve2");
-      expect(sim.runningOn("110")).toHaveLength(1);
-      await sim.boot("pve1");
-      expect((await statusOn(sim, "pve2")).text).toContain("tailmox failback pve1");
-      expect(await follow(sim, "pve2")).toBe("failover");
-    }),
-  60_000,
-);
+test("a guest without a replica starts from its backup, and its failback is advised", () =>
+  simulate({}, async (sim) => {
+    addBackupStorage(sim, "nfs");
+    await addThinGuest(sim, "110", "vm", "");
+    backUp(sim, "110");
+    await sim.applySettings();
+    await sim.wait(7_200_000);
+    await sim.crash("pve1");
+    expect((await statusOn(sim, "pve2")).text).toMatch(/110 pve1 can start on pve\d a backup, 2 h/);
+    await follow(sim, "pve2");
+    expect(sim.runningOn("110")).toHaveLength(1);
+    await sim.boot("pve1");
+    expect((await statusOn(sim, "pve2")).text).toContain("tailmox failback pve1");
+    expect(await follow(sim, "pve2")).toBe("failover");
+  }));
 
 test.each([
   [true, "unprotected", "tailmox check pve1"],
@@ -193,26 +185,22 @@ test.each([
   }),
 );
 
-test(
-  "a guest that does not start at boot is named in the command, and is not advised again after a failover",
-  () =>
-    simulate({}, async (sim) => {
-      await sim.addGuest("100", { replicas: ["pve2"] });
-      await sim.addGuest("101", { on: "pve3", replicas: ["pve2"] });
-      await sim.addGuest("102", { on: "pve3", replicas: ["pve2"] });
-      for (const id of ["100", "101"]) editConfig(sim, id, (text) => text.replace("onboot: 1\n", ""));
-      await sim.crash("pve3");
-      await follow(sim, "pve2");
-      expect(await statusOn(sim, "pve2")).toMatchObject({ phase: "failed-over", states: { 101: "skipped" } });
-      await sim.boot("pve3");
-      await sim.wait(300_000);
-      await sim.crash("pve1");
-      expect((await statusOn(sim, "pve2")).command).toBe("tailmox failover pve1 100");
-      await follow(sim, "pve2");
-      expect(sim.runningOn("100")).toEqual(["pve2"]);
-    }),
-  60_000,
-);
+test("a guest that does not start at boot is named in the command, and is not advised again after a failover", () =>
+  simulate({}, async (sim) => {
+    await sim.addGuest("100", { replicas: ["pve2"] });
+    await sim.addGuest("101", { on: "pve3", replicas: ["pve2"] });
+    await sim.addGuest("102", { on: "pve3", replicas: ["pve2"] });
+    for (const id of ["100", "101"]) editConfig(sim, id, (text) => text.replace("onboot: 1\n", ""));
+    await sim.crash("pve3");
+    await follow(sim, "pve2");
+    expect(await statusOn(sim, "pve2")).toMatchObject({ phase: "failed-over", states: { 101: "skipped" } });
+    await sim.boot("pve3");
+    await sim.wait(300_000);
+    await sim.crash("pve1");
+    expect((await statusOn(sim, "pve2")).command).toBe("tailmox failover pve1 100");
+    await follow(sim, "pve2");
+    expect(sim.runningOn("100")).toEqual(["pve2"]);
+  }));
 
 test("after the failover of one guest, that of the others is still advised", () =>
   simulate({}, async (sim) => {

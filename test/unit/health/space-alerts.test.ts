@@ -14,18 +14,14 @@ const pair = (storage: "thin" | "zfs", gb: number, points = "keep-daily=7") =>
 const aboutSpace = (sim: Simulator) =>
   alertsOf(sim).filter((text) => / pool (?:rpool|pve\/data) on /.test(text));
 
-test(
-  "a ZFS pool that its points fill beyond 80 % has no finding",
-  () =>
-    livedInPair(pair("zfs", 76), async (sim) => {
-      await passDays(sim, 4, () => overwrite(sim, "100", 0.01));
-      expect(fillOfPool(sim, "pve1")).toBeGreaterThan(0.8);
-      const { findings } = await sim.run("pve1", (cluster) => diagnoseCluster(cluster, 8_000));
-      expect(findings.filter(({ id }) => id.includes("pool"))).toEqual([]);
-      expect(alertsOf(sim)).toEqual([]);
-    }),
-  60_000,
-);
+test("a ZFS pool that its points fill beyond 80 % has no finding", () =>
+  livedInPair(pair("zfs", 76), async (sim) => {
+    await passDays(sim, 4, () => overwrite(sim, "100", 0.01));
+    expect(fillOfPool(sim, "pve1")).toBeGreaterThan(0.8);
+    const { findings } = await sim.run("pve1", (cluster) => diagnoseCluster(cluster, 8_000));
+    expect(findings.filter(({ id }) => id.includes("pool"))).toEqual([]);
+    expect(alertsOf(sim)).toEqual([]);
+  }));
 
 test.each(["thin", "zfs"] as const)(
   "on %s, each pool has one alert, which says what grows and when it will be full",
@@ -40,7 +36,6 @@ test.each(["thin", "zfs"] as const)(
         expect.stringMatching(/^the replicas in \S+ grew by .* about (?:9|10) days$/),
       ]);
     }),
-  60_000,
 );
 
 test.each(["thin", "zfs"] as const)(
@@ -53,5 +48,4 @@ test.each(["thin", "zfs"] as const)(
         expect.stringMatching(/days, the sync snapshots in \S+ grew by [\d.]+ GB\. At/),
       ]);
     }),
-  60_000,
 );

@@ -73,7 +73,7 @@ test("a journal that cannot be written does not keep the holds", async () => {
 test("Proxmox gets its lock although zfs hangs", async () => {
   await start({ ...task("vzrestore"), hanging: "" });
   expect(await lockStorage()).toEqual([]);
-}, 30_000);
+});
 
 test.each([
   ["vzrestore", "rpool/data/mounted-100-one", [`promote ${KEPT}`]],

@@ -2,7 +2,7 @@ import { afterAll, describe, expect, test } from "bun:test";
 import { mkdirSync, mkdtempSync, readdirSync, rmSync, statSync, symlinkSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { localTransport } from "../../../src/host/local.ts";
-import { leadsIntoPve, watchFiles } from "../../../src/host/pve-mount.ts";
+import { leadsIntoPve, READ_S, watchFiles } from "../../../src/host/pve-mount.ts";
 import { run, waitFor } from "../../../src/host/run.ts";
 
 const root = mkdtempSync(`${tmpdir()}/tailmox-pve-mount-`);
@@ -81,7 +81,10 @@ describe.if(process.platform === "linux")("the child that reads", () => {
     symlinkSync("pve", `${root}/etc/tailmox`);
     const paths = ["/etc/pve/hangs", "/etc/corosync/link", "/etc/tailmox/hangs"];
     const pending = paths.map(host.text);
-    await Promise.race(pending).catch(() => Bun.sleep(100));
+    // If each read waited for its own time limit, the next one would fail only after READ_S.
+    await Promise.race(pending).catch(() =>
+      Promise.race([Promise.allSettled(pending), Bun.sleep((READ_S * 1000) / 2)]),
+    );
     expect(pending.map((read) => Bun.peek.status(read))).toEqual(Array(3).fill("rejected"));
     const reads = await Promise.allSettled(pending);
     expect(reads).toMatchObject(Array(3).fill({ reason: { code: "E_PVE_DOWN" } }));

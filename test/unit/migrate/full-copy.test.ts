@@ -89,45 +89,39 @@ lvm: thick\n\tvgname big\n
 zfspool: local-zfs\n\tpool rpool/data\n\tnodes pve1\n
 lvmthin: local-lvm\n\tvgname pve\n\tthinpool data\n\tnodes pve2\n`;
 
-test(
-  "the plan chooses a storage that can take each kind of disk, and says what the copy costs",
-  () =>
-    simulate({}, async (sim) => {
-      await sim.addGuest("100");
-      const spaces = parseSections(STORAGES).map(({ id, type }) => ({
-        storage: id,
-        type,
-        active: 1,
-        avail: 1e11,
-      }));
-      sim.interceptors.push((line) =>
-        /get \/nodes\/pve2\/storage /.test(line)
-          ? { exitCode: 0, stdout: JSON.stringify(spaces) }
-          : undefined,
-      );
-      const plan = (disk: string, restart = true, storages = STORAGES) => {
-        sim.node("pve3").write("/etc/pve/storage.cfg", storages);
-        editConfig(sim, () => `memory: 512\nscsi0: ${disk}\n`);
-        return planOf(sim, restart);
-      };
-      expect(await plan("thick:vm-100-disk-0,size=32G")).toMatch(
-        /up to 34 GB \(57 min\)\. Downtime: all of that time.*--bwlimit 9766$/,
-      );
-      expect(await plan("thick:vm-100-disk-0,size=1T")).toContain("thick on pve2 lacks");
-      expect(await plan("hdd:100/vm-100-disk-0.raw")).toEndWith("--targetstorage hdd:local-lvm");
-      expect(await plan("hdd:9/base-9-disk-0.qcow2/100/vm-100-disk-0.qcow2")).toContain("linked clone");
-      expect(await plan("local-zfs:vm-100-disk-0", false)).toMatch(/--online.*local-zfs:local-lvm$/);
-      const content = "iso,snippets,images,rootdir";
-      expect(await plan("local-zfs:vm-100-disk-0")).toContain(
-        `pvesm set local --content ${content} && qm disk move 100 scsi0 local --delete 1`,
-      );
-      expect(await plan("hdd:100/vm-100-disk-0.qcow2")).toContain(`pvesm set local --content ${content}.`);
-      const advised = STORAGES.replace("iso,snippets", content);
-      expect(await plan("local:100/vm-100-disk-0.raw", true, advised)).toEndWith("--bwlimit 9766");
-      expect(await plan("hdd:100/vm-100-disk-0.qcow2", true, advised)).toEndWith("hdd:local");
-    }),
-  60_000,
-);
+test("the plan chooses a storage that can take each kind of disk, and says what the copy costs", () =>
+  simulate({}, async (sim) => {
+    await sim.addGuest("100");
+    const spaces = parseSections(STORAGES).map(({ id, type }) => ({
+      storage: id,
+      type,
+      active: 1,
+      avail: 1e11,
+    }));
+    sim.interceptors.push((line) =>
+      /get \/nodes\/pve2\/storage /.test(line) ? { exitCode: 0, stdout: JSON.stringify(spaces) } : undefined,
+    );
+    const plan = (disk: string, restart = true, storages = STORAGES) => {
+      sim.node("pve3").write("/etc/pve/storage.cfg", storages);
+      editConfig(sim, () => `memory: 512\nscsi0: ${disk}\n`);
+      return planOf(sim, restart);
+    };
+    expect(await plan("thick:vm-100-disk-0,size=32G")).toMatch(
+      /up to 34 GB \(57 min\)\. Downtime: all of that time.*--bwlimit 9766$/,
+    );
+    expect(await plan("thick:vm-100-disk-0,size=1T")).toContain("thick on pve2 lacks");
+    expect(await plan("hdd:100/vm-100-disk-0.raw")).toEndWith("--targetstorage hdd:local-lvm");
+    expect(await plan("hdd:9/base-9-disk-0.qcow2/100/vm-100-disk-0.qcow2")).toContain("linked clone");
+    expect(await plan("local-zfs:vm-100-disk-0", false)).toMatch(/--online.*local-zfs:local-lvm$/);
+    const content = "iso,snippets,images,rootdir";
+    expect(await plan("local-zfs:vm-100-disk-0")).toContain(
+      `pvesm set local --content ${content} && qm disk move 100 scsi0 local --delete 1`,
+    );
+    expect(await plan("hdd:100/vm-100-disk-0.qcow2")).toContain(`pvesm set local --content ${content}.`);
+    const advised = STORAGES.replace("iso,snippets", content);
+    expect(await plan("local:100/vm-100-disk-0.raw", true, advised)).toEndWith("--bwlimit 9766");
+    expect(await plan("hdd:100/vm-100-disk-0.qcow2", true, advised)).toEndWith("hdd:local");
+  }));
 
 test("a stopped guest of HA is copied, and stays off", () =>
   simulate({}, async (sim) => {

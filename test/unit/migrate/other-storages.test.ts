@@ -112,16 +112,13 @@ describe.each([
 });
 
 function onNvme(title: string, body: (sim: Simulator) => Promise<void>): void {
-  test(
-    title,
-    () =>
-      simulate(THIN, async (sim) => {
-        addNvme(sim);
-        await sim.addGuest("100", { disks: ["nvme"], replicas: ["pve2"] });
-        createLv(sim.node("pve1"), "pve/vm-100-disk-0", { data: ["second"] });
-        await body(sim);
-      }),
-    180_000,
+  test(title, () =>
+    simulate(THIN, async (sim) => {
+      addNvme(sim);
+      await sim.addGuest("100", { disks: ["nvme"], replicas: ["pve2"] });
+      createLv(sim.node("pve1"), "pve/vm-100-disk-0", { data: ["second"] });
+      await body(sim);
+    }),
   );
 }
 

@@ -156,18 +156,14 @@ test("a default host with guests is never to be converted", async () => {
   expect(await new Hosts(root("pve2") + thin("pve1"), disk("local-lvm")).advice()).toStartWith("back up");
 });
 
-test(
-  "setup keeps a stage open for a guest whose pool has another name on the other node",
-  () =>
-    simulate({ nodes: 2, namedSites: { home: ["pve1"], parents: ["pve2"] } }, async (sim) => {
-      await sim.addGuest("100");
-      sim.node("pve1").write("/etc/pve/storage.cfg", root("pve1") + zfs("tank", "tank", "pve2"));
-      expect(
-        await runSetup(sim, { skip: STAGES.map(({ id }) => id).filter((id) => id !== "backups") }),
-      ).toMatchObject({ backups: "waiting" });
-      expect(sim.output.join(" ").replace(/\s+/g, " ")).toMatch(
-        /To replicate guest 100 instead: .*import tank rpool/,
-      );
-    }),
-  60_000,
-);
+test("setup keeps a stage open for a guest whose pool has another name on the other node", () =>
+  simulate({ nodes: 2, namedSites: { home: ["pve1"], parents: ["pve2"] } }, async (sim) => {
+    await sim.addGuest("100");
+    sim.node("pve1").write("/etc/pve/storage.cfg", root("pve1") + zfs("tank", "tank", "pve2"));
+    expect(
+      await runSetup(sim, { skip: STAGES.map(({ id }) => id).filter((id) => id !== "backups") }),
+    ).toMatchObject({ backups: "waiting" });
+    expect(sim.output.join(" ").replace(/\s+/g, " ")).toMatch(
+      /To replicate guest 100 instead: .*import tank rpool/,
+    );
+  }));

@@ -39,7 +39,6 @@ test.each([
       }
       expect(most).toBeWithin(4, 7);
     }),
-  60_000,
 );
 
 test.each(["thin", "zfs"] as const)(
@@ -62,62 +61,49 @@ test.each(["thin", "zfs"] as const)(
       ]);
       expect(after.text).toMatch(/^100 .* 3 days .*\n(?:.*\n)*101 .* unknown /m);
     }),
-  60_000,
 );
 
-test(
-  "the list says so if a small pool has left a replica less history than its guest has",
-  () =>
-    livedInPair(pair("thin", [200e9, 97e9]), async (sim) => {
-      await passDays(sim, 6, () => churn(sim));
-      expect((await list(sim)).text).toMatch(
-        / 6 days +starts on pve2\n +pve2 has only [1-4] days? of its history\n/,
-      );
-    }),
-  60_000,
-);
+test("the list says so if a small pool has left a replica less history than its guest has", () =>
+  livedInPair(pair("thin", [200e9, 97e9]), async (sim) => {
+    await passDays(sim, 6, () => churn(sim));
+    expect((await list(sim)).text).toMatch(
+      / 6 days +starts on pve2\n +pve2 has only [1-4] days? of its history\n/,
+    );
+  }));
 
-test(
-  "without restore points, there is neither an estimate nor a column",
-  () =>
-    livedInPair({ ...pair("zfs"), settings: { "restore-points": "off" } }, async (sim) => {
-      expect(outlook(sim)).toEqual(
-        ["pve1", "pve2"].map((node) => `   the ZFS pool rpool on ${node} (100 GB) will be 76 % full`),
-      );
-      const { history, text } = await list(sim);
-      expect(history).toMatchObject({ days: null, nodes: [{ points: 0 }, { points: 0 }] });
-      expect(text).not.toContain("history");
-    }),
-  60_000,
-);
+test("without restore points, there is neither an estimate nor a column", () =>
+  livedInPair({ ...pair("zfs"), settings: { "restore-points": "off" } }, async (sim) => {
+    expect(outlook(sim)).toEqual(
+      ["pve1", "pve2"].map((node) => `   the ZFS pool rpool on ${node} (100 GB) will be 76 % full`),
+    );
+    const { history, text } = await list(sim);
+    expect(history).toMatchObject({ days: null, nodes: [{ points: 0 }, { points: 0 }] });
+    expect(text).not.toContain("history");
+  }));
 
-test(
-  "a pool that is too full for history is named, also in --json",
-  () =>
-    livedInPair(
-      {
-        ...pair("thin", [88e9, 200e9]),
-        async beforeSetup(sim) {
-          const options = { command: "replicate", yes: true, dryRun: true, limitMbit: 100 };
-          const { details } = await sim.run("pve1", (cluster, ui) =>
-            replicateAutomatically(cluster, options, ui),
-          );
-          const pool = "lvmthin:local-lvm";
-          expect(details).toMatchObject({
-            pools: [
-              { node: "pve1", pool, totalBytes: 88e9, historyDays: 0 },
-              { node: "pve2", pool, totalBytes: 200e9, historyDays: 61 },
-            ],
-          });
-        },
+test("a pool that is too full for history is named, also in --json", () =>
+  livedInPair(
+    {
+      ...pair("thin", [88e9, 200e9]),
+      async beforeSetup(sim) {
+        const options = { command: "replicate", yes: true, dryRun: true, limitMbit: 100 };
+        const { details } = await sim.run("pve1", (cluster, ui) =>
+          replicateAutomatically(cluster, options, ui),
+        );
+        const pool = "lvmthin:local-lvm";
+        expect(details).toMatchObject({
+          pools: [
+            { node: "pve1", pool, totalBytes: 88e9, historyDays: 0 },
+            { node: "pve2", pool, totalBytes: 200e9, historyDays: 61 },
+          ],
+        });
       },
-      async (sim) =>
-        expect(outlook(sim)[0]).toEndWith(
-          "will be 86 % full, which raises an alert, with room for hardly any history",
-        ),
-    ),
-  60_000,
-);
+    },
+    async (sim) =>
+      expect(outlook(sim)[0]).toEndWith(
+        "will be 86 % full, which raises an alert, with room for hardly any history",
+      ),
+  ));
 
 test("setup does not ask again because a guest has grown since its plan", async () => {
   let asked: string[] = [];
@@ -134,4 +120,4 @@ test("setup does not ask again because a guest has grown since its plan", async 
     expect(fillOfPool(sim, "pve2")).toBeCloseTo(0.78, 2);
     expect(asked.filter((one) => one.startsWith("Replication"))).toEqual([]);
   });
-}, 60_000);
+});

@@ -347,4 +347,4 @@ test("setting the former replica aside continues after a kill", async () => {
     await expectSettled(sim, guest);
   });
   expect(kills).toBeGreaterThan(1);
-}, 120_000);
+});

@@ -64,7 +64,7 @@ test("--as starts the point without a network and leaves the guest alone, wherev
     await expectAt(sim, states.now);
   });
   expect(kills).toBeGreaterThan(3);
-}, 120_000);
+});
 
 it("--as takes no VMID that is in use, and works from the replica while the guest's node is down", async (sim) => {
   const states = await addHistory(sim);

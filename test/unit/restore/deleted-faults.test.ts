@@ -49,24 +49,19 @@ test.each(["a kill", "a power failure of all nodes", "a kill and a write by an e
     });
     expect(kills).toBeGreaterThan(12);
   },
-  120_000,
 );
 
-test(
-  "no failing command loses the replica or its configuration",
-  () =>
-    failEachCommand(
-      {},
-      async (sim, disturbed) => {
-        const old = await reuse(sim);
-        await disturbed(() => sim.run("pve2", comparePass));
-        await resume(sim);
-        expectSetAside(sim, old);
-      },
-      { always: /zfs rename .*disk-1/ },
-    ),
-  120_000,
-);
+test("no failing command loses the replica or its configuration", () =>
+  failEachCommand(
+    {},
+    async (sim, disturbed) => {
+      const old = await reuse(sim);
+      await disturbed(() => sim.run("pve2", comparePass));
+      await resume(sim);
+      expectSetAside(sim, old);
+    },
+    { always: /zfs rename .*disk-1/ },
+  ));
 
 test("the pins stay until the script has noticed the deletion", () =>
   simulate({}, async (sim) => {

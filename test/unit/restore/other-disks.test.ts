@@ -39,20 +39,17 @@ const skipSecond = (sim: Simulator) =>
 const onPve2 = (sim: Simulator, write: string | undefined) =>
   sim.whereIs(write).filter((place) => place.startsWith("pve2"));
 
-test.each(["thin", "zfs"] as const)(
-  "%s: no point brings a disk with replicate=0 to the other site",
-  (kind) =>
-    withPoint(kind, async (sim, point, then) => {
-      skipSecond(sim);
-      await sim.runJob(KINDS[kind].job);
-      expect(onPve2(sim, then[1]?.at(-1))).toEqual([]);
-      sim.write("100");
-      await sim.run("pve1", restoring(point));
-      expect(dataOf(sim)).toEqual(then);
-      await sim.runJob(KINDS[kind].job);
-      expect(onPve2(sim, then[1]?.at(-1))).toEqual([]);
-    }),
-  60_000,
+test.each(["thin", "zfs"] as const)("%s: no point brings a disk with replicate=0 to the other site", (kind) =>
+  withPoint(kind, async (sim, point, then) => {
+    skipSecond(sim);
+    await sim.runJob(KINDS[kind].job);
+    expect(onPve2(sim, then[1]?.at(-1))).toEqual([]);
+    sim.write("100");
+    await sim.run("pve1", restoring(point));
+    expect(dataOf(sim)).toEqual(then);
+    await sim.runJob(KINDS[kind].job);
+    expect(onPve2(sim, then[1]?.at(-1))).toEqual([]);
+  }),
 );
 
 test.each(["thin", "zfs"] as const)(
@@ -75,7 +72,6 @@ test.each(["thin", "zfs"] as const)(
       expect(await typeCommand(sim, "pve2", "failback --yes")).toMatchObject({ exitCode: 0 });
       expect(dataOf(sim)).toEqual([then[0] ?? [], skipped]);
     }),
-  60_000,
 );
 
 async function removeSecond(sim: Simulator): Promise<void> {
@@ -111,7 +107,6 @@ test.each(["both nodes", "the other site"])(
       await sim.run("pve1", restoring(point));
       await expectBack(sim, "thin", then);
     }),
-  60_000,
 );
 
 test("zfs: a removed disk takes its snapshots along, and a restore asks before it goes on without that disk", () =>

@@ -96,65 +96,57 @@ describe.each(["thin", "zfs"] as const)("on %s", (storage) => {
     240_000,
   );
 
-  test(
-    "points are shown at what deleting them frees",
-    () =>
-      livedInPair({ storage, guests: [50 * GB] }, async (sim) => {
-        await passDays(sim, 3, () => overwrite(sim, "100", 0.1), { periodMinutes: 1_440 });
-        overwrite(sim, "100", 0.1);
-        await sim.runJob((await sim.run("pve1", (cluster) => cluster.config())).jobs[0]?.id ?? "");
-        const freedBy = async (point: string) => {
-          const before = fillOfPool(sim, "pve1");
-          await sim.run("pve1", restoring(point, { action: "delete" }));
-          return POOL * (before - fillOfPool(sim, "pve1"));
-        };
-        const oldest = (await listed(sim)).points.findLast(({ kind }) => kind === "scheduled");
-        expect(oldest?.freedBytes).toBeGreaterThan(GB);
-        expect(await freedBy(oldest?.name ?? "")).toBeCloseTo(oldest?.freedBytes ?? 0, -6);
+  test("points are shown at what deleting them frees", () =>
+    livedInPair({ storage, guests: [50 * GB] }, async (sim) => {
+      await passDays(sim, 3, () => overwrite(sim, "100", 0.1), { periodMinutes: 1_440 });
+      overwrite(sim, "100", 0.1);
+      await sim.runJob((await sim.run("pve1", (cluster) => cluster.config())).jobs[0]?.id ?? "");
+      const freedBy = async (point: string) => {
+        const before = fillOfPool(sim, "pve1");
+        await sim.run("pve1", restoring(point, { action: "delete" }));
+        return POOL * (before - fillOfPool(sim, "pve1"));
+      };
+      const oldest = (await listed(sim)).points.findLast(({ kind }) => kind === "scheduled");
+      expect(oldest?.freedBytes).toBeGreaterThan(GB);
+      expect(await freedBy(oldest?.name ?? "")).toBeCloseTo(oldest?.freedBytes ?? 0, -6);
 
-        const [{ points, costs, text }, items] = [await listed(sim), await footprintOf(sim, "pve1")];
-        const together = costs.scheduled.find(({ node }) => node === "pve1")?.bytes ?? 0;
-        const single = points.flatMap(({ kind, freedBytes }) =>
-          kind === "scheduled" ? (freedBytes ?? 0) : [],
-        );
-        expect(together).toBeGreaterThan(single.reduce((sum, one) => sum + one));
-        expect(text).toMatch(/points\stake\s[\d.]+\sGB\son\spve/);
-        expect(items.find(({ command }) => command.includes("scheduled"))?.freedBytes).toBe(together);
-        expect(footprintLines("pve1", items).join(" ")).toMatch(/keeps\s+\([\d.]+\s+GB\s+in/);
-        const replica = (await footprintOf(sim, "pve2")).find(({ kind }) => kind === "replica");
-        expect(replica?.freedBytes).toBeCloseTo(POOL * fillOfPool(sim, "pve2"), -8);
-        expect(await freedBy("scheduled")).toBeCloseTo(together, -6);
-      }),
-    120_000,
-  );
+      const [{ points, costs, text }, items] = [await listed(sim), await footprintOf(sim, "pve1")];
+      const together = costs.scheduled.find(({ node }) => node === "pve1")?.bytes ?? 0;
+      const single = points.flatMap(({ kind, freedBytes }) =>
+        kind === "scheduled" ? (freedBytes ?? 0) : [],
+      );
+      expect(together).toBeGreaterThan(single.reduce((sum, one) => sum + one));
+      expect(text).toMatch(/points\stake\s[\d.]+\sGB\son\spve/);
+      expect(items.find(({ command }) => command.includes("scheduled"))?.freedBytes).toBe(together);
+      expect(footprintLines("pve1", items).join(" ")).toMatch(/keeps\s+\([\d.]+\s+GB\s+in/);
+      const replica = (await footprintOf(sim, "pve2")).find(({ kind }) => kind === "replica");
+      expect(replica?.freedBytes).toBeCloseTo(POOL * fillOfPool(sim, "pve2"), -8);
+      expect(await freedBy("scheduled")).toBeCloseTo(together, -6);
+    }));
 
-  test(
-    "the point from before an unusual change is marked for as long as it is kept",
-    () =>
-      livedInPair({ storage, guests: [20 * GB] }, async (sim) => {
-        const days = (count: number, share: number) =>
-          passDays(sim, count, () => overwrite(sim, "100", share), { periodMinutes: 1_440 });
-        const kept = async () => (await listed(sim)).points.filter(({ keptUntil }) => keptUntil !== null);
-        await days(4, 0.01);
-        expect(await kept()).toEqual([]);
-        await days(1, 0.8);
-        await days(1, 0.01);
-        if (storage === "zfs") {
-          const point = (await listed(sim)).points.findLast(({ kind }) => kind === "scheduled")?.name ?? "";
-          const noticed = { guest: "100", point, noticedMs: 1000 * sim.seconds };
-          await sim.run("pve1", (cluster) => updateKept(cluster, "100", (known) => known ?? noticed));
-        }
-        const [point, ...others] = await kept();
-        expect(others).toEqual([]);
-        expect(((point?.keptUntil ?? 0) - sim.seconds) / 86_400).toBeWithin(6, 8.01);
-        const { text } = await listed(sim);
-        expect(text).toMatch(new RegExp(`^${point?.name} .* scheduled \\* `, "m"));
-        expect(text).toMatch(/unusual\s+change,\s+and\s+is\s+kept\s+until\s+2026-01-\d\d/);
-        await days(9, 0.01);
-        expect(await kept()).toEqual([]);
-      }),
-    120_000,
-  );
+  test("the point from before an unusual change is marked for as long as it is kept", () =>
+    livedInPair({ storage, guests: [20 * GB] }, async (sim) => {
+      const days = (count: number, share: number) =>
+        passDays(sim, count, () => overwrite(sim, "100", share), { periodMinutes: 1_440 });
+      const kept = async () => (await listed(sim)).points.filter(({ keptUntil }) => keptUntil !== null);
+      await days(4, 0.01);
+      expect(await kept()).toEqual([]);
+      await days(1, 0.8);
+      await days(1, 0.01);
+      if (storage === "zfs") {
+        const point = (await listed(sim)).points.findLast(({ kind }) => kind === "scheduled")?.name ?? "";
+        const noticed = { guest: "100", point, noticedMs: 1000 * sim.seconds };
+        await sim.run("pve1", (cluster) => updateKept(cluster, "100", (known) => known ?? noticed));
+      }
+      const [point, ...others] = await kept();
+      expect(others).toEqual([]);
+      expect(((point?.keptUntil ?? 0) - sim.seconds) / 86_400).toBeWithin(6, 8.01);
+      const { text } = await listed(sim);
+      expect(text).toMatch(new RegExp(`^${point?.name} .* scheduled \\* `, "m"));
+      expect(text).toMatch(/unusual\s+change,\s+and\s+is\s+kept\s+until\s+2026-01-\d\d/);
+      await days(9, 0.01);
+      expect(await kept()).toEqual([]);
+    }));
 });
 
 test.each([

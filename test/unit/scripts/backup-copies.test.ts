@@ -183,8 +183,8 @@ test("an empty volume stays small once its journal is used, and has inodes for a
   const { mib, ...rest } = formatted("zeroing");
   expect(mib).toBeLessThan(50);
   expect(rest).toEqual({ clearedLaterMib: 0, inodes: 3_276_800, canGrow: true });
-}, 60_000);
+});
 
 test("in a pool that shows old data in new chunks, the kernel still clears the inode tables", () => {
   expect(formatted("not-zeroing").clearedLaterMib).toBe(800);
-}, 60_000);
+});

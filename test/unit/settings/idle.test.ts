@@ -23,30 +23,26 @@ const READS_SYSTEM_DISK =
 const isHarmless = (line: string) =>
   ASKS_NO_DISK.test(line) || READS_SYSTEM_DISK.test(line) || line === CONTROL_ADDRESSES.join(" ");
 
-test(
-  "with the defaults of setup, an idle run of the timer changes nothing, and lists only its own guests' storage",
-  () =>
-    simulate(TWO_SITES, async (sim) => {
-      for (const id of ["100", "101"])
-        await sim.addGuest(id, { replicas: ["pve2"], address: `192.168.1.${id}` });
-      await acceptDefaults(sim);
-      await sim.applySettings();
-      await sim.wait(60_000);
-      const lines: string[] = [];
-      meters.set(sim, (line) => void lines.push(line.replace("pve1: ", "")));
-      const [applied] = await sim.applySettings("pve1");
-      expect(applied?.parts.flatMap(({ done }) => done)).toEqual([]);
-      const isOwnStorage = (line: string) =>
-        /^zfs list .*-d[01] .*--(?: rpool)?(?: rpool\/data\S*)+$/.test(line) ||
-        /^zfs list -Hp -t \S+ -o \S+ -- rpool rpool\/data$/.test(line);
-      expect(lines.filter((line) => !isHarmless(line) && !isOwnStorage(line))).toEqual([]);
-      expect(lines.length).toBeLessThanOrEqual(30);
-      const queries = lines.filter((line) => line.startsWith("systemctl "));
-      expect(queries.length).toBeGreaterThan(0);
-      expect(queries).toEqual([...new Set(queries)]);
-    }),
-  60_000,
-);
+test("with the defaults of setup, an idle run of the timer changes nothing, and lists only its own guests' storage", () =>
+  simulate(TWO_SITES, async (sim) => {
+    for (const id of ["100", "101"])
+      await sim.addGuest(id, { replicas: ["pve2"], address: `192.168.1.${id}` });
+    await acceptDefaults(sim);
+    await sim.applySettings();
+    await sim.wait(60_000);
+    const lines: string[] = [];
+    meters.set(sim, (line) => void lines.push(line.replace("pve1: ", "")));
+    const [applied] = await sim.applySettings("pve1");
+    expect(applied?.parts.flatMap(({ done }) => done)).toEqual([]);
+    const isOwnStorage = (line: string) =>
+      /^zfs list .*-d[01] .*--(?: rpool)?(?: rpool\/data\S*)+$/.test(line) ||
+      /^zfs list -Hp -t \S+ -o \S+ -- rpool rpool\/data$/.test(line);
+    expect(lines.filter((line) => !isHarmless(line) && !isOwnStorage(line))).toEqual([]);
+    expect(lines.length).toBeLessThanOrEqual(30);
+    const queries = lines.filter((line) => line.startsWith("systemctl "));
+    expect(queries.length).toBeGreaterThan(0);
+    expect(queries).toEqual([...new Set(queries)]);
+  }));
 
 test.each([
   ["off", 0],

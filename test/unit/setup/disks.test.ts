@@ -32,17 +32,13 @@ const fix = (sim: Simulator, yes: boolean) =>
     ask: user(true),
   });
 
-test(
-  "Enter moves an EFI disk, and never stops a container",
-  () =>
-    afterSetup(HOME, async ({ sim, screen }) => {
-      expect(onHdd(sim)).toEqual(["101", "102"]);
-      expect(sim.logged(/pct (?:shutdown|stop) 101/)).toEqual([]);
-      expect(screen.split("== Disks")[1]).not.toContain("will lack");
-      expect((await sim.run("pve2", listReplicas))[0]?.protection?.text).toBe("starts on pve2");
-    }),
-  120_000,
-);
+test("Enter moves an EFI disk, and never stops a container", () =>
+  afterSetup(HOME, async ({ sim, screen }) => {
+    expect(onHdd(sim)).toEqual(["101", "102"]);
+    expect(sim.logged(/pct (?:shutdown|stop) 101/)).toEqual([]);
+    expect(screen.split("== Disks")[1]).not.toContain("will lack");
+    expect((await sim.run("pve2", listReplicas))[0]?.protection?.text).toBe("starts on pve2");
+  }));
 
 test("a container that the owner selects is shut down, moved and started again", () =>
   simulate(PAIR, async (sim) => {
@@ -74,42 +70,34 @@ test("a container whose move fails is started again", () =>
     expect(sim.runningOn("101")).toEqual(["pve1"]);
   }));
 
-test(
-  "doctor --fix moves a container only after a question of its own, which --yes does not answer",
-  () =>
-    simulate(PAIR, async (sim) => {
-      await loadHome(sim, HOME);
-      const movable = async () =>
-        (await sim.run("pve1", (cluster) => diagnoseCluster(cluster, 8_000))).findings.flatMap(
-          ({ id, guest }) => (id === "disk-movable" ? (guest ?? "") : []),
-        );
-      expect(await movable()).toEqual([]);
-      await sim.run("pve1", auto());
-      await sim.wait(10 * 60_000);
-      expect(await movable()).toEqual(["100", "101"]);
-      await fix(sim, true);
-      expect(onHdd(sim)).toEqual(["101", "102"]);
-      await fix(sim, false);
-      expect(onHdd(sim)).toEqual(["102"]);
-      expect(await movable()).toEqual([]);
-    }),
-  120_000,
-);
+test("doctor --fix moves a container only after a question of its own, which --yes does not answer", () =>
+  simulate(PAIR, async (sim) => {
+    await loadHome(sim, HOME);
+    const movable = async () =>
+      (await sim.run("pve1", (cluster) => diagnoseCluster(cluster, 8_000))).findings.flatMap(
+        ({ id, guest }) => (id === "disk-movable" ? (guest ?? "") : []),
+      );
+    expect(await movable()).toEqual([]);
+    await sim.run("pve1", auto());
+    await sim.wait(10 * 60_000);
+    expect(await movable()).toEqual(["100", "101"]);
+    await fix(sim, true);
+    expect(onHdd(sim)).toEqual(["101", "102"]);
+    await fix(sim, false);
+    expect(onHdd(sim)).toEqual(["102"]);
+    expect(await movable()).toEqual([]);
+  }));
 
 const ZFS_HOME: Home = {
   storages: "zfspool: tank\n\tpool tank\n\tcontent images,rootdir\n\n",
   guests: { 100: "onboot: 1\nscsi0: tank:vm-100-disk-0,size=8G\n" },
 };
 
-test(
-  "a home on ZFS gets its replicas on a fresh default host after nothing but Enter",
-  () =>
-    afterSetup(ZFS_HOME, async (story) => {
-      expect(story.sim.node("pve2").thinPools.size).toBe(0);
-      expect((await loseHome(story)).started).toEqual(["100"]);
-    }),
-  120_000,
-);
+test("a home on ZFS gets its replicas on a fresh default host after nothing but Enter", () =>
+  afterSetup(ZFS_HOME, async (story) => {
+    expect(story.sim.node("pve2").thinPools.size).toBe(0);
+    expect((await loseHome(story)).started).toEqual(["100"]);
+  }));
 
 async function loadZfsHome(sim: Simulator): Promise<void> {
   await loadHome(sim, ZFS_HOME);
@@ -153,4 +141,4 @@ test("a conversion that is killed at any point is completed by the next run", as
     expect((await sim.run("pve1", listReplicas))[0]?.protection?.replica?.step).toBe("replica");
   });
   expect(kills).toBeGreaterThan(1);
-}, 120_000);
+});

@@ -52,7 +52,6 @@ test.each(HOME_NAMES)(
         expect(onDisks).toEqual(expect.arrayContaining([...data.values(), ...(written.get(id) ?? [])]));
       }
     }),
-  180_000,
 );
 
 /** After nothing but Enter, these stay off: the router, and the containers that a backup would have to shut down. */
@@ -91,5 +90,4 @@ test.each(HOME_NAMES)(
     const { off, routers } = await startedAfterTwoNights(name, true);
     expect(off).toHaveLength(routers);
   },
-  180_000,
 );

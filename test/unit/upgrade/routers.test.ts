@@ -24,16 +24,13 @@ const CONFIG = "/etc/pve/nodes/pve2/qemu-server/250.conf";
 
 /** The router of pve2 is its guest 250. The setting is stored, but no node has applied it yet. */
 function scenario(title: string, body: (sim: Simulator) => Promise<void>, layout: Layout = APART): void {
-  test(
-    title,
-    () =>
-      simulate(layout, async (sim) => {
-        await prepare(sim);
-        await addRouter(sim, "250", { on: "pve2" });
-        storeSettings(sim.node("pve1"), { "start-without-quorum": "all" });
-        await body(sim);
-      }),
-    60_000,
+  test(title, () =>
+    simulate(layout, async (sim) => {
+      await prepare(sim);
+      await addRouter(sim, "250", { on: "pve2" });
+      storeSettings(sim.node("pve1"), { "start-without-quorum": "all" });
+      await body(sim);
+    }),
   );
 }
 

@@ -248,7 +248,7 @@ test("a run that is killed is finished by the next one", async () => {
     await expectUndone(sim, state);
   });
   expect(kills).toBeGreaterThan(3);
-}, 120_000);
+});
 
 it("the last line does not say that the guest is back on a node that is offline", async (sim) => {
   await mistake(sim);

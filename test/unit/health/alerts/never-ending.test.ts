@@ -91,37 +91,33 @@ it("a sync gives way to the backup job that holds the lock", "thin", async (sim)
 });
 
 for (const storage of STORAGES)
-  test(
-    `on ${storage}, a guest that was moved to a node without its disks is led back to them`,
-    () =>
-      simulate({ storage }, async (sim) => {
-        await sim.addGuest("100", { replicas: ["pve2"] });
-        const [write] = sim.write("100");
-        await sim.crash("pve1");
-        await sim.wait(30_000);
-        moveConfig(sim.node("pve2"), "100", "pve3");
-        await sim.boot("pve1");
-        await sim.wait(600_000);
-        // The monitor runs these checks, but not all of doctor's.
-        const inspection = await sim.run("pve2", (cluster) => cluster.inspect({ withinMs: 8_000 }));
-        const ids = (inspection ? diagnose(inspection.facts) : []).map(({ id }) => id);
-        expect(ids).toContain("guest-stranded");
-        expect([leavesUnprotected("guest-stranded"), ids.includes("hold-waiting")]).toEqual([true, false]);
-        const [advice = "", ...others] = (await findingsOf(sim))
-          .filter(({ id }) => id.startsWith("guest-"))
-          .map(({ fix }) => fix);
-        expect(others).toEqual([]);
-        expect(await stateOf(sim)).toMatch(/behind|blocked|unprotected/);
-        const [, move = "", start = ""] = /: (mv .*); then (.*)/.exec(advice) ?? [];
-        await runAdvice(sim, move, "pve1");
-        await sim.wait(5_000);
-        await runAdvice(sim, start);
-        await sim.wait(120_000);
-        await sim.runJob(storage === "zfs" ? "100-0" : "100-thin0");
-        expect(sim.runningOn("100")).toEqual(["pve1"]);
-        expect(sim.whereIs(write).join()).toContain("pve2:");
-        // Unlike Proxmox, the simulator keeps the failed runs on pve3 after the guest has left.
-        expect((await findingsOf(sim)).filter(({ members }) => !members.includes("pve3"))).toEqual([]);
-      }),
-    120_000,
-  );
+  test(`on ${storage}, a guest that was moved to a node without its disks is led back to them`, () =>
+    simulate({ storage }, async (sim) => {
+      await sim.addGuest("100", { replicas: ["pve2"] });
+      const [write] = sim.write("100");
+      await sim.crash("pve1");
+      await sim.wait(30_000);
+      moveConfig(sim.node("pve2"), "100", "pve3");
+      await sim.boot("pve1");
+      await sim.wait(600_000);
+      // The monitor runs these checks, but not all of doctor's.
+      const inspection = await sim.run("pve2", (cluster) => cluster.inspect({ withinMs: 8_000 }));
+      const ids = (inspection ? diagnose(inspection.facts) : []).map(({ id }) => id);
+      expect(ids).toContain("guest-stranded");
+      expect([leavesUnprotected("guest-stranded"), ids.includes("hold-waiting")]).toEqual([true, false]);
+      const [advice = "", ...others] = (await findingsOf(sim))
+        .filter(({ id }) => id.startsWith("guest-"))
+        .map(({ fix }) => fix);
+      expect(others).toEqual([]);
+      expect(await stateOf(sim)).toMatch(/behind|blocked|unprotected/);
+      const [, move = "", start = ""] = /: (mv .*); then (.*)/.exec(advice) ?? [];
+      await runAdvice(sim, move, "pve1");
+      await sim.wait(5_000);
+      await runAdvice(sim, start);
+      await sim.wait(120_000);
+      await sim.runJob(storage === "zfs" ? "100-0" : "100-thin0");
+      expect(sim.runningOn("100")).toEqual(["pve1"]);
+      expect(sim.whereIs(write).join()).toContain("pve2:");
+      // Unlike Proxmox, the simulator keeps the failed runs on pve3 after the guest has left.
+      expect((await findingsOf(sim)).filter(({ members }) => !members.includes("pve3"))).toEqual([]);
+    }));

@@ -26,28 +26,22 @@ async function doctor(sim: Simulator): Promise<string[]> {
   return findings.flatMap(({ id, what, why }) => (/^storage-(?:low|full)/.test(id) ? `${what}. ${why}` : []));
 }
 
-test(
-  "a directory with a guest alerts at 90 %, again when it is full, and not before",
-  () =>
-    livedInPair({ storage: "thin", guests: [10e9] }, async (sim) => {
-      addStorage(sim, USB);
-      await sim.addGuest("200", { disks: ["usb"] });
-      const fill = async (share: number) => {
-        sim.node("pve1").fileSystems.set("/mnt/usb", filled(share));
-        await passDays(sim, 0.25);
-        return alertsOf(sim).filter((alert) => alert.includes("the storage usb of pve1 is"));
-      };
-      expect(await fill(0.85)).toEqual([]);
-      expect(await fill(0.91)).toEqual([
-        expect.stringMatching(/more than 90 % full.*guest 200 cannot write/s),
-      ]);
-      expect(await fill(0.93)).toHaveLength(1);
-      expect(await fill(0.9995)).toHaveLength(2);
-      await fill(0.5);
-      expect(await doctor(sim)).toEqual([]);
-    }),
-  120_000,
-);
+test("a directory with a guest alerts at 90 %, again when it is full, and not before", () =>
+  livedInPair({ storage: "thin", guests: [10e9] }, async (sim) => {
+    addStorage(sim, USB);
+    await sim.addGuest("200", { disks: ["usb"] });
+    const fill = async (share: number) => {
+      sim.node("pve1").fileSystems.set("/mnt/usb", filled(share));
+      await passDays(sim, 0.25);
+      return alertsOf(sim).filter((alert) => alert.includes("the storage usb of pve1 is"));
+    };
+    expect(await fill(0.85)).toEqual([]);
+    expect(await fill(0.91)).toEqual([expect.stringMatching(/more than 90 % full.*guest 200 cannot write/s)]);
+    expect(await fill(0.93)).toHaveLength(1);
+    expect(await fill(0.9995)).toHaveLength(2);
+    await fill(0.5);
+    expect(await doctor(sim)).toEqual([]);
+  }));
 
 test("a full NAS matters only with a guest, and is not taken for emptied while it is off", () =>
   simulate({ nodes: 2 }, async (sim) => {

@@ -156,31 +156,27 @@ it("a join keeps the owner's rates", async (sim, links) => {
   await expectIdle(sim, [shapingPart]);
 });
 
-test(
-  "after a join beside a LAN neighbour, a VM migrates and fails back live between the sites",
-  () =>
-    simulate({}, async (sim) => {
-      simulateLinks(sim, { only: /^measure-stream/ }).fastPair = ["pve1", "pve3"];
-      await sim.addGuest("100", { on: "pve3", replicas: ["pve2"] });
-      await join(sim, "pve3");
-      expect(expectedRate("pve3", "pve2", recorded(sim))).toBe(43.6);
-      await migrate(sim);
-      await sim.runJob("100-0");
-      await sim.crash("pve2");
-      const options = {
-        ...YES,
-        node: "pve2",
-        acceptRisks: [],
-        plane: undefined,
-        command: "",
-        guests: [],
-        all: false,
-      };
-      await sim.run("pve3", (cluster, ui) => failOver(cluster, options, ui));
-      await sim.boot("pve2");
-      await sim.run("pve3", failback());
-      expect(sim.logged(/qm migrate 100 pve2 .*--online/)).toHaveLength(2);
-      expect([await apply(sim), shaped(sim)]).toEqual([[], 0]);
-    }),
-  60_000,
-);
+test("after a join beside a LAN neighbour, a VM migrates and fails back live between the sites", () =>
+  simulate({}, async (sim) => {
+    simulateLinks(sim, { only: /^measure-stream/ }).fastPair = ["pve1", "pve3"];
+    await sim.addGuest("100", { on: "pve3", replicas: ["pve2"] });
+    await join(sim, "pve3");
+    expect(expectedRate("pve3", "pve2", recorded(sim))).toBe(43.6);
+    await migrate(sim);
+    await sim.runJob("100-0");
+    await sim.crash("pve2");
+    const options = {
+      ...YES,
+      node: "pve2",
+      acceptRisks: [],
+      plane: undefined,
+      command: "",
+      guests: [],
+      all: false,
+    };
+    await sim.run("pve3", (cluster, ui) => failOver(cluster, options, ui));
+    await sim.boot("pve2");
+    await sim.run("pve3", failback());
+    expect(sim.logged(/qm migrate 100 pve2 .*--online/)).toHaveLength(2);
+    expect([await apply(sim), shaped(sim)]).toEqual([[], 0]);
+  }));

@@ -90,27 +90,22 @@ describe.each([
   { nodes: 2, ha: true },
   { nodes: 3, ha: true },
 ])("with $nodes nodes, a second run finishes a leave", ({ nodes, ha }) => {
-  test.each(["a kill", "a power failure"])(
-    "after %s at any change",
-    async (fault) => {
-      const kills = await killAtEachChange({ nodes, isProtected: false }, async (sim, interrupted) => {
-        const host = lastOf(sim);
-        await prepare(sim, ha);
-        await interrupted(host.name, leave());
-        if (fault === "a power failure") {
-          await sim.crash(host.name);
-          await sim.boot(host.name);
-        }
-        if (!host.isStandalone || host.read(LEAVE_STATE.path) !== undefined)
-          await sim.run(host.name, leave());
-        await sim.wait(20_000);
-        expectStandalone(sim);
-        expectForgotten(sim);
-      });
-      expect(kills).toBeGreaterThan(40);
-    },
-    120_000,
-  );
+  test.each(["a kill", "a power failure"])("after %s at any change", async (fault) => {
+    const kills = await killAtEachChange({ nodes, isProtected: false }, async (sim, interrupted) => {
+      const host = lastOf(sim);
+      await prepare(sim, ha);
+      await interrupted(host.name, leave());
+      if (fault === "a power failure") {
+        await sim.crash(host.name);
+        await sim.boot(host.name);
+      }
+      if (!host.isStandalone || host.read(LEAVE_STATE.path) !== undefined) await sim.run(host.name, leave());
+      await sim.wait(20_000);
+      expectStandalone(sim);
+      expectForgotten(sim);
+    });
+    expect(kills).toBeGreaterThan(40);
+  });
 });
 
 test.each(["sqlite3 -bail", "mv .*config.db.own", "rm .*authkey", "systemctl start pve-cluster$"])(

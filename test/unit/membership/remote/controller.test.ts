@@ -201,7 +201,8 @@ test("concurrent hosts each have a progress line, which stays when they finish",
     else if (piece.startsWith("\x1b") || piece === "\r") lines[lines.length - 1] = "";
     else lines[lines.length - 1] += piece;
   }
-  expect(lines).toEqual([
+  // On a busy machine, a line also says how long it took.
+  expect(lines.map((line) => line.replace(/ +[\d.]+ s$/, ""))).toEqual([
     "  parents.example.org  ok   in the tailnet",
     "      something else",
     "  home                 !!   copying tailmox",

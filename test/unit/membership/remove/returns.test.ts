@@ -42,32 +42,28 @@ const doctor = async (sim: Simulator, on: string) =>
     await sim.run(on, (cluster) => diagnoseCluster(cluster, 8_000, { comparesSettings: true }))
   ).findings.filter(({ id }) => ["shut-out", "removed"].includes(id));
 
-test(
-  "a removed primary stops nothing by itself, says which guests run twice, and its advice ends that for good",
-  () =>
-    simulate(HOME, async (sim) => {
-      await removeHome(sim);
-      const advice = "tailmox guest shutdown 100 101; tailmox leave --accept-risk no-contact";
-      const told = [{ guests: ["100", "101"], members: ["pve1"], fix: expect.stringContaining(advice) }];
-      expect(await alertsOn(sim, "pve1")).toMatchObject(told);
-      for (const on of ["pve1", "pve2"]) expect(await doctor(sim, on)).toMatchObject(told);
-      expect(sim.runningOn("100")).toEqual(["pve1", "pve2"]);
+test("a removed primary stops nothing by itself, says which guests run twice, and its advice ends that for good", () =>
+  simulate(HOME, async (sim) => {
+    await removeHome(sim);
+    const advice = "tailmox guest shutdown 100 101; tailmox leave --accept-risk no-contact";
+    const told = [{ guests: ["100", "101"], members: ["pve1"], fix: expect.stringContaining(advice) }];
+    expect(await alertsOn(sim, "pve1")).toMatchObject(told);
+    for (const on of ["pve1", "pve2"]) expect(await doctor(sim, on)).toMatchObject(told);
+    expect(sim.runningOn("100")).toEqual(["pve1", "pve2"]);
 
-      await sim.run("pve1", (cluster, ui) =>
-        powerGuests(cluster, { ...YES, action: "shutdown", guests: ["100", "101"] }, ui),
-      );
-      await sim.run("pve1", (cluster, ui) => leaveCluster(cluster, { ...YES, acceptRisks: ["alone"] }, ui));
-      expect(sim.output.join()).toContain('"Start at boot" is therefore turned off for guests 100, 101');
-      await sim.wait(60_000);
-      await sim.crash("pve1");
-      await sim.boot("pve1");
-      await sim.wait(180_000);
-      expect(["100", "101"].map((id) => sim.runningOn(id))).toEqual([["pve2"], ["pve2"]]);
-      expect(sim.node("pve1").read("/etc/pve/nodes/pve1/qemu-server/100.conf")).toContain("onboot: 0");
-      expect(await doctor(sim, "pve2")).toEqual([]);
-    }),
-  120_000,
-);
+    await sim.run("pve1", (cluster, ui) =>
+      powerGuests(cluster, { ...YES, action: "shutdown", guests: ["100", "101"] }, ui),
+    );
+    await sim.run("pve1", (cluster, ui) => leaveCluster(cluster, { ...YES, acceptRisks: ["alone"] }, ui));
+    expect(sim.output.join()).toContain('"Start at boot" is therefore turned off for guests 100, 101');
+    await sim.wait(60_000);
+    await sim.crash("pve1");
+    await sim.boot("pve1");
+    await sim.wait(180_000);
+    expect(["100", "101"].map((id) => sim.runningOn(id))).toEqual([["pve2"], ["pve2"]]);
+    expect(sim.node("pve1").read("/etc/pve/nodes/pve1/qemu-server/100.conf")).toContain("onboot: 0");
+    expect(await doctor(sim, "pve2")).toEqual([]);
+  }));
 
 test("a primary whose other node is off, or has only lost corosync, does not think that it was removed", () =>
   simulate(HOME, async (sim) => {

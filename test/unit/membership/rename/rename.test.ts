@@ -179,7 +179,7 @@ describe.each(["a kill", "a power failure", "a flush and a power failure"])(
         expectNamed(host, "pve2");
       });
       expect(kills).toBeGreaterThan(10);
-    }, 120_000);
+    });
 
     test("of a renumbering, the next run starts the guest", async () => {
       const step = renumberWithRestart(
@@ -198,7 +198,7 @@ describe.each(["a kill", "a power failure", "a flush and a power failure"])(
         expect([running(host).length, await resume(sim)]).toEqual([2, false]);
       });
       expect(kills).toBeGreaterThan(5);
-    }, 120_000);
+    });
   },
 );
 

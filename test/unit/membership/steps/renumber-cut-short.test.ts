@@ -213,7 +213,6 @@ describe.each<Kind>(["qemu", "lxc"])("the renumbering of a guest of the type %s"
       while (await cutAndFinish(kind, await filled(kind, `${where}-${at}`), { [where]: at })) at += 1;
       expect(at).toBeGreaterThan(4);
     },
-    120_000,
   );
 
   test("is reverted if any rename reports a failure, even one that has happened", async () => {
@@ -227,7 +226,7 @@ describe.each<Kind>(["qemu", "lxc"])("the renumbering of a guest of the type %s"
       });
       expect(await filesOf(root)).toEqual(before(kind));
     }
-  }, 60_000);
+  });
 });
 
 describe("a volume that is busy for a moment is renamed", () => {
@@ -235,7 +234,7 @@ describe("a volume that is busy for a moment is renamed", () => {
     const root = await filled("qemu", "busy");
     await writeFile(join(root, "busy"), "");
     expect(await cutAndFinish("qemu", root, {})).toBe(false);
-  }, 30_000);
+  });
 
   test("by a restore", async () => {
     const root = await filled("qemu", "busy-restore");
@@ -244,5 +243,5 @@ describe("a volume that is busy for a moment is renamed", () => {
     const env = { PERL5LIB: modules, ROOT: root };
     await localTransport("pve1", root).run(["perl", "-MPVE::Tools", "-e", RESTORE_RENAME, ...args], { env });
     expect((await filesOf(root))["local/110/vm-110-disk-0.raw"]).toBe("first");
-  }, 30_000);
+  });
 });

@@ -19,27 +19,24 @@ function it(
   body: (sim: Simulator, requests: string[]) => Promise<void>,
   hasCertificates = true,
 ) {
-  test(
-    title,
-    () =>
-      simulate({ nodes: 1, standalone: 1 }, async (sim) => {
-        prepareHosts(sim);
-        skipForecast(sim);
-        const tailnet = Object.assign(
-          logOutAll(sim, async () => ({})),
-          { hasCertificates },
-        );
-        for (const node of sim.nodes) tailnet.loggedIn.add(node);
-        const requests: string[] = [];
-        sim.interceptors.unshift((line) => {
-          if (line.includes("tailscale serve status")) return { stdout: "{}" };
-          if (!/^\w+: tailscale cert/.test(line)) return undefined;
-          requests.push(line);
-          return { exitCode: 1 };
-        });
-        await body(sim, requests);
-      }),
-    30_000,
+  test(title, () =>
+    simulate({ nodes: 1, standalone: 1 }, async (sim) => {
+      prepareHosts(sim);
+      skipForecast(sim);
+      const tailnet = Object.assign(
+        logOutAll(sim, async () => ({})),
+        { hasCertificates },
+      );
+      for (const node of sim.nodes) tailnet.loggedIn.add(node);
+      const requests: string[] = [];
+      sim.interceptors.unshift((line) => {
+        if (line.includes("tailscale serve status")) return { stdout: "{}" };
+        if (!/^\w+: tailscale cert/.test(line)) return undefined;
+        requests.push(line);
+        return { exitCode: 1 };
+      });
+      await body(sim, requests);
+    }),
   );
 }
 

@@ -183,5 +183,4 @@ test.each(Array.from({ length: LAST - FIRST + 1 }, (_, index) => FIRST + index))
       throw error;
     }
   },
-  120_000,
 );

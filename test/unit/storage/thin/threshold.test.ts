@@ -76,22 +76,17 @@ test.each([{ data: 0.82 }, { metadata: 0.82 }])(
       await sim.run("pve2", failover());
       expect(sim.runningOn("100")).toEqual(["pve2"]);
     }),
-  60_000,
 );
 
-test(
-  "the part of small metadata that LVM keeps for itself counts as used",
-  () =>
-    simulate({ nodes: 3, storage: "thin" }, async (sim) => {
-      await sim.addGuest("100", { replicas: ["pve2"] });
-      thinPoolOn(sim.node("pve2")).metadataBytes = 2 ** 24;
-      fillThinPool(sim.node("pve2"), { metadata: 0.76 });
-      await sim.crash("pve1");
-      await sim.run("pve2", failover());
-      expect(sim.output.join(" ").replace(/\s+/g, " ")).toContain("the thin pool pve/data on pve2 is full");
-    }),
-  60_000,
-);
+test("the part of small metadata that LVM keeps for itself counts as used", () =>
+  simulate({ nodes: 3, storage: "thin" }, async (sim) => {
+    await sim.addGuest("100", { replicas: ["pve2"] });
+    thinPoolOn(sim.node("pve2")).metadataBytes = 2 ** 24;
+    fillThinPool(sim.node("pve2"), { metadata: 0.76 });
+    await sim.crash("pve1");
+    await sim.run("pve2", failover());
+    expect(sim.output.join(" ").replace(/\s+/g, " ")).toContain("the thin pool pve/data on pve2 is full");
+  }));
 
 test("metadata near the threshold ends new points, but not syncs", () => {
   const pool = { totalBytes: 100e9, freeBytes: 90e9, metadata: 0.69, threshold: 0.7 };

@@ -34,20 +34,16 @@ it("a transfer that has built on a damaged replica does not resume", async (sim)
   expectCurrent(sim);
 });
 
-test(
-  "the sync after a difference saves the replica once, wherever it is killed",
-  () =>
-    killAtSomeChanges(THIN, async (sim, interrupted) => {
-      await add(sim, { disks: ["local-lvm"] });
-      await damage(sim);
-      await interrupted("pve1", sync());
-      await sim.runJob(JOB);
-      expectCurrent(sim);
-      const kept = namesOn(sim, "pve2", /^kept/).map((path) => lvOn(sim.node("pve2"), path).data[0]);
-      expect([kept, records(sim).length]).toEqual([["rot"], 1]);
-    }),
-  120_000,
-);
+test("the sync after a difference saves the replica once, wherever it is killed", () =>
+  killAtSomeChanges(THIN, async (sim, interrupted) => {
+    await add(sim, { disks: ["local-lvm"] });
+    await damage(sim);
+    await interrupted("pve1", sync());
+    await sim.runJob(JOB);
+    expectCurrent(sim);
+    const kept = namesOn(sim, "pve2", /^kept/).map((path) => lvOn(sim.node("pve2"), path).data[0]);
+    expect([kept, records(sim).length]).toEqual([["rot"], 1]);
+  }));
 
 it("a failover names the damage, the intact disks are saved, and the reverse sync is right", async (sim) => {
   const { unsynced } = await addWritten(sim);
