@@ -84,8 +84,8 @@ const MUST_COMPLETE = [
 ];
 
 test.each([
-  ["ZFS", undefined, seedsFrom(FIRST_WITH_BACKUPS + 1, FIRST_WITH_BACKUPS + 14)],
-  ["LVM-thin", "thin", seedsFrom(FIRST_WITH_BACKUPS + 1, FIRST_WITH_BACKUPS + 14)],
+  ["ZFS", undefined, seedsFrom(FIRST_WITH_BACKUPS + 1, FIRST_WITH_BACKUPS + 20)],
+  ["LVM-thin", "thin", seedsFrom(FIRST_WITH_BACKUPS + 1, FIRST_WITH_BACKUPS + 20)],
 ] as const)(
   "random histories on %s keep the invariants through restores, backups, reused VMIDs and wrong clocks",
   async (_, storage, seeds) => {
