@@ -72,12 +72,17 @@ describeLab("the manual's steps for a stolen node", () => {
     expect(await statusOn("pve2")).toBe("200");
     const [ringBefore, before] = [await ring(), await digests()];
 
-    expect(await follow("pve1", "--stolen")).toContain("Only you can do the following");
+    const said = await follow("pve1", "--stolen");
 
+    console.log(said);
+    expect(said).toContain("Only you can do the following");
     await untilWritable(lab, REMAINING, 3);
     expect(await lab.sh("pve2", "cat /root/.ssh/authorized_keys")).not.toContain(key);
     expect((await digests()).filter((line) => before.includes(line))).toEqual([]);
-    expect(await ring()).toBe(ringBefore);
+    const journal = "journalctl --since -2min -o short-precise -u corosync -u corosync-qdevice";
+    expect(await ring(), await lab.sh("pve1", `${journal}; tail -n 60 /var/log/tailmox.log`)).toBe(
+      ringBefore,
+    );
   });
 
   test("corosync refuses the old key", async () => {
