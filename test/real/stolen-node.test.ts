@@ -1,6 +1,5 @@
 import { afterAll, beforeAll, expect, test } from "bun:test";
 import { join } from "node:path";
-import { waitForVotes } from "../../lab/flows/cut-and-return.ts";
 import { bootHost } from "../../lab/machines/boot.ts";
 import { crashHost } from "../../lab/machines/power.ts";
 import { projectDir } from "../../lab/paths.ts";
@@ -68,7 +67,8 @@ describeLab("the manual's steps for a stolen node", () => {
     await crashHost(lab.plan, lab.host("pve3"));
     const device = (await headscaleNodes(lab.plan)).find(({ label }) => label === "pve3");
     await deleteHeadscaleNode(lab.plan, device?.id ?? "none");
-    await waitForVotes(lab.plan, REMAINING.map(lab.host), { quorate: true, votes: 2 });
+    // corosync shows the new votes before the new ring, so this also waits for a write.
+    await untilWritable(lab, REMAINING, 2);
     expect(await statusOn("pve2")).toBe("200");
     const [ringBefore, before] = [await ring(), await digests()];
 
@@ -79,10 +79,7 @@ describeLab("the manual's steps for a stolen node", () => {
     await untilWritable(lab, REMAINING, 3);
     expect(await lab.sh("pve2", "cat /root/.ssh/authorized_keys")).not.toContain(key);
     expect((await digests()).filter((line) => before.includes(line))).toEqual([]);
-    const journal = "journalctl --since -2min -o short-precise -u corosync -u corosync-qdevice";
-    expect(await ring(), await lab.sh("pve1", `${journal}; tail -n 60 /var/log/tailmox.log`)).toBe(
-      ringBefore,
-    );
+    expect(await ring(), await lab.sh("pve1", "journalctl --since -2min -u corosync")).toBe(ringBefore);
   });
 
   test("corosync refuses the old key", async () => {
