@@ -118,7 +118,8 @@ async function testQueued(
   // A slow guest gets the time that it has needed, for example in a test by hand with --boot-timeout.
   const last = tests?.testResults.find((one) => one.guest === id);
   const allowedMs = (inFirstTest(tests).includes(id) && tests?.firstTest?.bootMs) || BOOT_MS;
-  const result = await boot(cluster, planned, Math.max(allowedMs, 2 * (last?.startMs ?? 0)), disturbance);
+  const waitMs = Math.max(allowedMs, 2 * (last?.startMs ?? 0));
+  const result = await boot(cluster, planned, waitMs, disturbance, attempts + 1 < MOST_ATTEMPTS);
   return result && withComparison(cluster, guarded, guest, { boot: result });
 }
 
@@ -154,6 +155,7 @@ async function boot(
   planned: Planned,
   waitMs: number,
   disturbance: Disturbance,
+  mayRepeat: boolean,
 ): Promise<TestResult | undefined> {
   const { here } = cluster;
   const { guest, restore } = planned;
@@ -182,6 +184,8 @@ async function boot(
     if (!(error instanceof UserError)) throw error;
     // What has failed during a disturbance says nothing about the guest.
     await mustEnd();
+    // Replication continues during a test, and can replace the snapshot that was about to be cloned.
+    if (error.code === "E_NO_POINT" && mayRepeat) givenWay ??= error.message;
   }
   const [result] = results;
   if (lack !== undefined) return resultOf(guest.id, "skipped", lack);

@@ -357,6 +357,7 @@ const FOUND: Record<string, History> = {
   "a failover that recover --keep reverses leaves no job disabled": historyOf(1999),
   "a node does not leave with a guest whose other instance waits for the owner's decision": historyOf(2404),
   "doctor names a lock that keeps a guest from being backed up": historyOf(2000015),
+  "a scheduled test is repeated if a replication run replaces its snapshot": historyOf(41058),
 };
 
 test.each(Object.entries(FOUND))("%s", async (_, history) => {
