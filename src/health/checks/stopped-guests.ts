@@ -14,9 +14,11 @@ const EXPLANATIONS = [
   "guest-stray",
   "move-unfinished",
   "undo-unfinished",
-  "upgrade-unfinished",
   "split",
 ];
+
+/** These findings explain only the guests of the nodes that they name. */
+const NODE_EXPLANATIONS = ["disks-lost", "upgrade-unfinished"];
 
 /**
  * Finds the guests that should run, and that Proxmox itself has left off: it starts them only once per boot, and not
@@ -34,7 +36,7 @@ export function stoppedGuestFindings(
     const node = members.find(({ name }) => name === home);
     if (!node?.quorum?.quorate || isStarting(node) || instanceOf(members, id).runs !== false) return [];
     if (!isMeantToRun(guest) || isSet(guest, "template")) return [];
-    if (others.some((one) => one.id === "disks-lost" && one.members.includes(home))) return [];
+    if (others.some((one) => NODE_EXPLANATIONS.includes(one.id) && one.members.includes(home))) return [];
     if (others.some((one) => (one.guest ?? id) === id && EXPLANATIONS.includes(one.id))) return [];
     return [
       {

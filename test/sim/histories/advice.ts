@@ -24,11 +24,16 @@ export async function followAdvice(
     "guest-locked",
     "guest-off",
   ].flatMap((id) => findings.filter((one) => one.id === id));
+  const hasGuestToStart = findings.some(
+    ({ id, guest = "" }) => id === "guest-off" && invariants.shouldStart(guest),
+  );
   // An upgrade or a migration may be refused because of a later finding.
   let refused: { what: string; end: string } | undefined;
   for (const finding of ordered) {
     const { id, fix, guest = "" } = finding;
     if (!here || (id === "guest-off" && !invariants.shouldStart(guest))) continue;
+    // Each simulated upgrade finds a new kernel and ends with a reboot, so a guest on another node would never get its turn.
+    if (id === "upgrade-unfinished" && hasGuestToStart) continue;
     sim.log.push(`-- doctor advises: ${fix}`);
     const invocation = parseAdvice(setup, fix, { command: "follow doctor", here, node: here, guest });
     const takesListed = id === "guest-stray" && history.dismisses && invariants.hasDisks(guest);

@@ -358,6 +358,10 @@ const FOUND: Record<string, History> = {
   "a node does not leave with a guest whose other instance waits for the owner's decision": historyOf(2404),
   "doctor names a lock that keeps a guest from being backed up": historyOf(2000015),
   "a scheduled test is repeated if a replication run replaces its snapshot": historyOf(41058),
+  "an unfinished upgrade does not hide a guest that is off on another node": {
+    ...historyOf(43268),
+    storage: "thin",
+  },
 };
 
 test.each(Object.entries(FOUND))("%s", async (_, history) => {
