@@ -236,8 +236,10 @@ const PROGRAMS: Record<string, Program> = {
     const { published } = node.remember(hostState);
     return args.includes("pve-cluster") ? `resolved node name '${node.name}' to '${published}'\n` : undefined;
   },
-  pvesh({ node, args: [, path = ""] }) {
-    if (path.endsWith("/tasks")) return JSON.stringify(worlds.get(node.world)?.tasks);
+  pvesh({ node, args: [, path = "", ...options] }) {
+    // The tasks of one guest include those that have ended, which the other programs record.
+    if (path.endsWith("/tasks") && !options.includes("--vmid"))
+      return JSON.stringify(worlds.get(node.world)?.tasks);
     if (!path.endsWith("/startall")) return undefined;
     node.remember(bootState).mustStartGuests = true;
     return "";

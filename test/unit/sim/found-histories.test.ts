@@ -362,6 +362,7 @@ const FOUND: Record<string, History> = {
     ...historyOf(43268),
     storage: "thin",
   },
+  "a failover that is put back does not start a guest that the owner has shut down since": historyOf(41320),
 };
 
 test.each(Object.entries(FOUND))("%s", async (_, history) => {
