@@ -1,6 +1,6 @@
 module tailmox.actionlint
 
-go 1.26.6
+go 1.27.0
 
 tool github.com/rhysd/actionlint/cmd/actionlint
 
