@@ -63,7 +63,8 @@ export function choosePoint(
     const assertLive = (node: string | undefined) => {
       const live = node === undefined ? undefined : sim.node(node).running.get(guest)?.[0]?.data;
       if (!live || data.length === 0) return;
-      if (data.some((write, index) => live[index] !== write) || earlier.has(live[data.length] ?? ""))
+      const next = live[data.length];
+      if (data.some((write, index) => live[index] !== write) || (next !== undefined && earlier.has(next)))
         throw new Error(
           `guest ${guest} does not have the data of ${point.name}: it has ${live.slice(-3)}, and not ${data.slice(-3)}`,
         );
