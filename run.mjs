@@ -2,10 +2,9 @@
 // Installs the npm packages where they are missing or stale, then runs the named program with Bun.
 import { spawnSync } from "node:child_process";
 import { existsSync, mkdirSync, readFileSync, writeFileSync } from "node:fs";
-import { dirname, join } from "node:path";
-import { fileURLToPath } from "node:url";
+import { join } from "node:path";
 
-const project = dirname(fileURLToPath(import.meta.url));
+const project = import.meta.dirname;
 const stamp = join(project, "node_modules", ".tailmox-lock");
 const lock = readFileSync(join(project, "package-lock.json"), "utf8");
 

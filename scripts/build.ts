@@ -106,15 +106,15 @@ export const dist = join(project, "dist");
 export const SUMS = "SHA256SUMS";
 
 /**
- * The baseline targets are used because many small servers lack AVX2. The targets other than Linux are for laptops that
- * run `tailmox up HOST...`, and have never been run (docs/dev/decisions.md#executable).
+ * The targets other than Linux are for laptops that run `tailmox up HOST...`, and have never been run
+ * (docs/dev/decisions.md#executable).
  */
 const SYSTEMS = {
-  "linux-x64": "bun-linux-x64-baseline",
+  "linux-x64": "bun-linux-x64",
   "linux-arm64": "bun-linux-arm64",
   "darwin-arm64": "bun-darwin-arm64",
   "darwin-x64": "bun-darwin-x64",
-  "windows-x64": "bun-windows-x64-baseline",
+  "windows-x64": "bun-windows-x64",
 } as const;
 type System = keyof typeof SYSTEMS;
 const allSystems = Object.keys(SYSTEMS) as System[];

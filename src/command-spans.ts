@@ -4,7 +4,7 @@
 export function unbreakableParts(line: string): string[] {
   const words = line.split(" ");
   const parts: string[] = [];
-  for (let at = 0; at < words.length; ) {
+  for (let at = 0; at < words.length;) {
     const end = startsCommand(words, at) ? endOfCommand(words, at) : at + 1;
     parts.push(words.slice(at, end).join(" "));
     at = end;

@@ -1,8 +1,6 @@
 /**
- * Corrects two faults of `toMatchObject` in Bun 1.4.5. bunfig.toml loads this file before every test.
- *
- * It writes matchers such as `expect.any(String)` into the object that it examines, which corrupts the product's constants
- * for later tests. And it does not look into a map, a set or a date in the pattern, so any other one matches.
+ * Bun's `toMatchObject` does not look into a map, a set or a date in the pattern, so any other one matches. bunfig.toml
+ * loads this correction before every test.
  */
 
 import { expect } from "bun:test";
@@ -13,7 +11,8 @@ const { toMatchObject } = expect({});
 expect.extend({
   toMatchObject(received: unknown, expected: object) {
     try {
-      toMatchObject.call(expect(copyAlong(received, expected)), expected);
+      toMatchObject.call(expect(received), expected);
+      compareCollections(received, expected);
       return { pass: true, message: () => `${Bun.inspect(received)} matches ${Bun.inspect(expected)}` };
     } catch (error) {
       return { pass: false, message: () => messageOf(error) };
@@ -23,17 +22,9 @@ expect.extend({
 
 const isObject = (value: unknown): value is object => typeof value === "object" && value !== null;
 
-/** Copies the objects that lead to a field of the pattern. Throws if a map, a set or a date on the way differs. */
-function copyAlong(value: unknown, pattern: unknown): unknown {
+/** Throws if a map, a set or a date in the pattern differs from its counterpart. */
+function compareCollections(value: unknown, pattern: unknown): void {
   if ([Map, Set, Date].some((kind) => pattern instanceof kind)) expect(value).toEqual(pattern);
-  if (!isObject(value) || !isObject(pattern) || Object.keys(pattern).length === 0) return value;
-  if (ArrayBuffer.isView(value)) return value;
-  const copy: object = Array.isArray(value)
-    ? [...value]
-    : Object.setPrototypeOf({ ...value }, Object.getPrototypeOf(value));
-  for (const [key, part] of Object.entries(pattern)) {
-    if (!(key in value) || (Array.isArray(value) && key === "length")) continue;
-    Object.defineProperty(copy, key, { value: copyAlong(Reflect.get(value, key), part), enumerable: true });
-  }
-  return copy;
+  if (!isObject(value) || !isObject(pattern) || ArrayBuffer.isView(value)) return;
+  for (const [key, part] of Object.entries(pattern)) compareCollections(Reflect.get(value, key), part);
 }

@@ -22,6 +22,10 @@ jobs:
         with:
           persist-credentials: false
 
+      - uses: actions/setup-node@49933ea5288caeca8642d1e84afbd3f7d6820020 # v4.4.0
+        with:
+          node-version: 26
+
       # npm runs the scripts of other packages, so it has to be done before the keys are on this machine.
       - name: Install the tools
         run: |

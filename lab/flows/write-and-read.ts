@@ -12,7 +12,7 @@ export async function writeAndRead(plan: LabPlan, line: (line: string) => void):
   await hostExec(plan, writer, ["tee", path], { input: text, timeoutMs: 60_000 });
   const written = performance.now();
   // Creating and filling are two messages: until the second has come, the other host reads an empty file.
-  for (let read = ""; read !== text; ) {
+  for (let read = ""; read !== text;) {
     read = (await hostExec(plan, reader, ["cat", path], { timeoutMs: 10_000 })).stdout;
     if (performance.now() - written > 20_000) {
       throw new UserError(

@@ -73,10 +73,9 @@ async function ensureBuilt(
 }
 
 async function compileExecutable(output: string): Promise<void> {
-  const target = process.arch === "arm64" ? "bun-linux-arm64" : "bun-linux-x64-baseline";
   await runOk(
     [
-      ...([process.execPath, "build", "--compile", `--target=${target}`] as const),
+      ...([process.execPath, "build", "--compile"] as const),
       ...["--minify", "--bytecode", "--format=esm", `--outfile=${output}`],
       join(projectDir, "lab/pve/main.ts"),
     ],

@@ -2,10 +2,9 @@
 // `npm install git+URL`) the executables are built. After `npm ci` in a checkout there is nothing to do.
 import { spawnSync } from "node:child_process";
 import { existsSync, lstatSync, mkdirSync, realpathSync, rmSync } from "node:fs";
-import { dirname, join } from "node:path";
-import { fileURLToPath } from "node:url";
+import { join } from "node:path";
 
-const project = dirname(dirname(dirname(fileURLToPath(import.meta.url))));
+const project = join(import.meta.dirname, "../..");
 // What npm packs: only then it is the path of this folder.
 const { npm_package_resolved: packed, npm_config_global: isGlobal, ...env } = process.env;
 if (packed && existsSync(packed) && realpathSync(packed) === realpathSync(project)) {

@@ -3,7 +3,7 @@
 import { spawn } from "node:child_process";
 import { existsSync } from "node:fs";
 import { constants } from "node:os";
-import { fileURLToPath } from "node:url";
+import { join } from "node:path";
 
 const args = process.argv.slice(2);
 // In the list of processes nobody reads the value of an --auth-key (src/cli/hide-secrets.ts).
@@ -12,7 +12,7 @@ process.title = "tailmox";
 const isWindows = process.platform === "win32";
 const system = `${isWindows ? "windows" : process.platform}-${process.arch}`;
 const name = `tailmox-${system}${isWindows ? ".exe" : ""}`;
-const file = fileURLToPath(new URL(`../../dist/npm/${name}`, import.meta.url));
+const file = join(import.meta.dirname, "../../dist/npm", name);
 
 if (existsSync(file)) {
   // The terminal sends these to both, and tailmox decides what they mean.

@@ -67,7 +67,7 @@ async function oneCell(
 /** Cuts off one host after the other for `outageMs`. */
 export async function playSilences(plan: LabPlan, cell: PlacedCell & { outageMs: number }, seconds: number) {
   const silences: OutageCell["silences"] = [];
-  for (const end = Date.now() + seconds * 1000; Date.now() < end; ) {
+  for (const end = Date.now() + seconds * 1000; Date.now() < end;) {
     const place = silences.length % cell.hosts;
     const began = Date.now();
     await setLoss(plan, cell, 1, place);

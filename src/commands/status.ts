@@ -44,7 +44,7 @@ export const statusCommand = defineCommand({
 
 /** Runs until Ctrl-C. An error, for example while Proxmox restarts, is shown and does not end it. */
 async function watch(cluster: Cluster, json: boolean): Promise<number> {
-  for (let pauseMs = WATCH_MS; ; ) {
+  for (let pauseMs = WATCH_MS; ;) {
     const output = await readStatus(cluster, OFFLINE_MS).then(
       (result) => ({ json: envelope({ ok: true, result }), lines: statusLines(result), result }),
       (error: unknown) => ({ json: errorEnvelope(error), lines: errorLines(error), result: undefined }),

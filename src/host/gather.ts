@@ -80,7 +80,7 @@ export function gatherArgv(
 export function gatheredCommands(argv: readonly string[]): string[][] | undefined {
   if (!GATHER.every((arg, index) => argv[index] === arg)) return undefined;
   const commands: string[][] = [];
-  for (let at = GATHER.length + 1; at < argv.length; ) {
+  for (let at = GATHER.length + 1; at < argv.length;) {
     const first = at + 3;
     const next = first + Number(argv[at + 2]);
     // With an invalid count some commands would go unchecked, so an empty command is returned, which is not read-only.

@@ -177,7 +177,7 @@ function startReader() {
       } catch {
         return undefined;
       }
-      for (let line = ""; ; ) {
+      for (let line = ""; ;) {
         const { value } = await output.read();
         if (value === undefined) return undefined;
         line += Buffer.from(value).toString("latin1");

@@ -80,8 +80,7 @@ export interface Adjustment {
 
 /** What the guest starts without, such as "usb0", or with, such as "net0 on vmbr1". */
 export type Summary =
-  | { readonly with: string; readonly without?: never }
-  | { readonly without: string; readonly with?: never };
+  { readonly with: string; readonly without?: never } | { readonly without: string; readonly with?: never };
 
 export interface LeftOutItem {
   /** Its volume, path or mapping, by which the owner's choice is recorded. */

@@ -69,7 +69,7 @@ async function* inParts(stream: AsyncIterable<Uint8Array>, partBytes: number): A
   const part = new Uint8Array(partBytes);
   let filled = 0;
   for await (const chunk of stream) {
-    for (let at = 0; at < chunk.length; ) {
+    for (let at = 0; at < chunk.length;) {
       const slice = chunk.subarray(at, at + partBytes - filled);
       part.set(slice, filled);
       at += slice.length;

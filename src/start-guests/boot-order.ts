@@ -62,7 +62,7 @@ export async function readPreparations(here: Reader): Promise<Preparation[]> {
 async function readPending(here: Reader): Promise<Map<string, readonly string[]>> {
   const pending = new Map<string, readonly string[]>();
   const asked = new Set<string>();
-  for (let names = [GUESTS_UNIT]; names.length > 0; ) {
+  for (let names = [GUESTS_UNIT]; names.length > 0;) {
     for (const name of names) asked.add(name);
     // What corosync follows is the connection itself.
     for (const { name, hasJob, after } of await readUnits(here, names))

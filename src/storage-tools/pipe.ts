@@ -92,7 +92,7 @@ export async function* paced(
 ): AsyncGenerator<Uint8Array> {
   let dueMs = clock.monotonic();
   for await (const chunk of input) {
-    for (let at = 0; at < chunk.length; ) {
+    for (let at = 0; at < chunk.length;) {
       const mbit = typeof rate === "function" ? rate() : rate;
       // A slice is 20 ms of the link's capacity. A larger one would queue up in the router, ahead of corosync's packets.
       const slice = chunk.subarray(at, mbit === undefined ? undefined : at + Math.ceil(mbit * 2_500));

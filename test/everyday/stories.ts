@@ -21,8 +21,7 @@ export const REFUSALS = {
  * disks. If Proxmox refuses a command as described, the owner follows the manual's advice `instead`.
  */
 export type Action =
-  | string
-  | { readonly command: string; readonly refusal: string; readonly instead: readonly string[] };
+  string | { readonly command: string; readonly refusal: string; readonly instead: readonly string[] };
 
 export interface Story {
   /** These come before tailmox has seen the guest, and so before its first restore point. */

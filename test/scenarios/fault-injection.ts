@@ -11,10 +11,7 @@ import { fillHost } from "./own-config.ts";
 
 /** What happens while `up` changes things. */
 export type Fault =
-  | "SIGKILL of tailmox"
-  | "power cut of this host"
-  | "power cut of the accepting member"
-  | "full disk";
+  "SIGKILL of tailmox" | "power cut of this host" | "power cut of the accepting member" | "full disk";
 
 export interface Trial {
   /** Where each run begins. */

@@ -28,7 +28,7 @@ export function changesOfSilence(model: StabilityModel, silence: Silence, random
   // After one undisturbed rotation, the silence can have no further effect.
   const settled = () => views.reduce((last, { upAt }) => Math.max(last, upAt), silence.ms) + rotationMs;
   const before = (silence.position + hops.length - 1) % hops.length;
-  for (let end = settled(); time < end; ) {
+  for (let end = settled(); time < end;) {
     const hop = hops[at];
     if (hop === undefined) return changes;
     const next = (at + 1) % hops.length;

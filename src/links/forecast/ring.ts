@@ -218,7 +218,7 @@ function planFor(mesh: Mesh, order: readonly number[]): NewId[] | undefined {
   const stay = new Set(longestAscent(order, (index) => id(index) ?? 0));
   const plan: NewId[] = [];
   let low = 0;
-  for (let i = 0; i < order.length; ) {
+  for (let i = 0; i < order.length;) {
     const movers: number[] = [];
     for (; i < order.length && !stay.has(order[i] ?? -1); i++) movers.push(order[i] ?? -1);
     const next = id(order[i++]);

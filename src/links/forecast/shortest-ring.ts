@@ -43,7 +43,7 @@ export function exactTour(count: number, cost: TourCost): number[] {
     if (length < shortest) [shortest, last] = [length, end];
   }
   const tour: number[] = [];
-  for (let set = all; last >= 0; ) {
+  for (let set = all; last >= 0;) {
     tour.push(last + 1);
     const previous = before[set * others + last] ?? -1;
     set &= ~(1 << last);

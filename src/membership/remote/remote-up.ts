@@ -58,7 +58,7 @@ type Attempt = (options: Parameters<Host["run"]>[1]) => Promise<RunResult>;
 async function runUntilAnswered(host: Host, run: RemoteRun, attempt: Attempt): Promise<RemoteResult> {
   const deadline = clock.monotonic() + run.timeoutMs;
   const leftMs = () => Math.max(1_000, Math.ceil(deadline - clock.monotonic()));
-  for (let lost = 0; ; ) {
+  for (let lost = 0; ;) {
     assertNotStopped();
     const input = run.authKey === undefined ? {} : { input: run.authKey };
     const result = await attempt({ ...input, timeoutMs: leftMs(), onStderr: listen(run) });

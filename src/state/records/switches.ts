@@ -78,8 +78,7 @@ export type UndeleteSwitch = Common &
   Pick<Restoring, "of" | "point" | "snapshot"> & { readonly kind: "undelete"; source: string };
 /** What messages need. The record of a migration knows this much about its undo. */
 export type SwitchSummary =
-  | DataSwitch
-  | (Pick<Common, "guest" | "node" | "stage" | "writtenOn"> & { readonly kind: "undo" });
+  DataSwitch | (Pick<Common, "guest" | "node" | "stage" | "writtenOn"> & { readonly kind: "undo" });
 export type DiskSwitch = Omit<Stored["disks"][number], "origin"> & { origin?: string | undefined };
 
 function decode({ restore, ...stored }: Stored): DataSwitch {

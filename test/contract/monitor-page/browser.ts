@@ -1,6 +1,5 @@
 import { mkdtemp, rm, writeFile } from "node:fs/promises";
 import { join } from "node:path";
-// biome-ignore lint/correctness/noUnresolvedImports: its names stand in a file of types that Biome does not follow.
 import { type Browser, chromium, type Page } from "playwright-core";
 import { inNamespace } from "../../../lab/fabric/in-namespace.ts";
 import { UserError } from "../../../src/errors.ts";

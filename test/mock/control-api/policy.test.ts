@@ -1,7 +1,7 @@
 import { afterEach, beforeEach, describe, expect, test } from "bun:test";
 import { readdir, readFile, stat } from "node:fs/promises";
 import { join } from "node:path";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { applyPolicy, undoPolicy } from "../../../src/tailnet/api/change-policy.ts";
 import { FEATURES, policyTexts } from "../../unit/tailnet/policy/policies.ts";
 import { agreeing, device, makeTailnet, type TestTailnet } from "./tailnet.ts";
@@ -173,7 +173,7 @@ describe("policy apply and undo, against the mock of the control API", () => {
 
   test("for any HuJSON, apply then undo gives the same bytes", async () => {
     await fc.assert(
-      fc.asyncProperty(policyTexts(), async (policy) => {
+      fc.property(policyTexts(), async (policy) => {
         tailnet.state.policy = policy;
         const result = await apply();
         expect(tailnet.state.policy === policy).toBe(result.kind === "nothing to do");

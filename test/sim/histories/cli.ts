@@ -31,7 +31,7 @@ const { values, positionals } = parseArgs({
 });
 const variant = { storage: values.thin ? "thin" : undefined, watched: values.watched } as const;
 const [wanted = ""] = positionals;
-if (/^\d+$/.test(wanted)) process.exit(await replay({ ...historyOf(Number(wanted)), ...variant }));
+if (/^\d+$/.test(wanted)) process.exit(await replay({ ...(await historyOf(Number(wanted))), ...variant }));
 if (wanted.startsWith("{")) process.exit(await replay(JSON.parse(wanted)));
 if (/^(?:\d+[-,/])+\d+$/.test(wanted)) process.exit(await playAll(wanted.split(",").flatMap(seedsIn)));
 console.error(USAGE);

@@ -16,7 +16,7 @@ export async function search(
 ): Promise<Search> {
   const found: Search = { failures: new Map(), outcomes: [] };
   for (const seed of seeds) {
-    const { failure, outcomes } = await play({ ...historyOf(seed), ...variant });
+    const { failure, outcomes } = await play({ ...(await historyOf(seed)), ...variant });
     found.outcomes.push(...outcomes);
     if (failure === undefined) continue;
     found.failures.set(kindOf(failure), [...(found.failures.get(kindOf(failure)) ?? []), seed]);

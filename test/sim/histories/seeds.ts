@@ -1,4 +1,4 @@
-import fc from "fast-check";
+import * as fc from "fast-check";
 import {
   ANY,
   BASIC_COMMANDS,
@@ -36,22 +36,22 @@ export const FIRST_WITH_CHURN = 1_000_000;
 export const FIRST_WITH_BACKUPS = 2_000_000;
 
 /** A seed names the same history for as long as this file and the lists in history.ts stay the same. */
-export function historyOf(seed: number): History {
+export async function historyOf(seed: number): Promise<History> {
   if (seed >= FIRST_WITH_BACKUPS) return sample(historyWithBackups, seed);
   if (seed >= FIRST_WITH_CHURN) return sample(historyWithChurn, seed);
   if (seed >= FIRST_WITH_REBOOTS)
     return sample(withReboots(seed % 2 === 0 ? withBoots(history) : history), seed);
   if (seed < FIRST_WITH_PRIMARY) return draw(seed);
   // The guests begin on pve1.
-  return { ...draw(seed), nodes: 2, qdevice: undefined, primary: seed % 5 === 1 ? "pve2" : "pve1" };
+  return { ...(await draw(seed)), nodes: 2, qdevice: undefined, primary: seed % 5 === 1 ? "pve2" : "pve1" };
 }
 
-function draw(seed: number): History {
+async function draw(seed: number): Promise<History> {
   const usual = seed % SETTINGS_EVERY === 0 ? historyWithSettings : history;
   const plain = seed >= REPAIRED.first && seed % REPAIRED.every === 0 ? withRepairs(usual) : usual;
   const other = seed >= POINTS.first && seed % POINTS.every === 0 ? historyWithPoints : plain;
   const hasTasks = seed >= TASKS.first && seed % TASKS.every === 0 && seed % POINTS.every !== 0;
-  const drawn = sample(
+  const drawn = await sample(
     hasTasks ? withTasks(usual) : seed % BOOTS_EVERY === 0 ? withBoots(usual) : other,
     seed,
   );
@@ -62,8 +62,12 @@ function draw(seed: number): History {
   return { ...drawn, guests, events, network: seed % 2 === 0 ? "equal subnets" : "different subnets" };
 }
 
-function sample(histories: fc.Arbitrary<History>, seed: number): History {
-  const [drawn] = fc.sample(histories, { seed: Bun.hash.crc32(String(seed)), numRuns: 1, unbiased: true });
+async function sample(histories: fc.Arbitrary<History>, seed: number): Promise<History> {
+  const [drawn] = await fc.sample<History>(histories, {
+    seed: Bun.hash.crc32(String(seed)),
+    numRuns: 1,
+    plugins: [fc.unbiased()],
+  });
   if (!drawn) throw new Error("fast-check has drawn no history");
   return drawn;
 }

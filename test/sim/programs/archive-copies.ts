@@ -47,7 +47,7 @@ async function send({ node, args: [name = ""], read, print, fill }: End) {
   const missing = writesOf(file).filter((write) => name.endsWith(".zst") || !basis.writes.includes(write));
   const total = bytesIn(missing);
   const step = hasUplink(node) ? PIECE_BYTES : Math.ceil(total / 4);
-  for (let bytes = basis.received?.name === name ? basis.received.bytes : 0; bytes < total; ) {
+  for (let bytes = basis.received?.name === name ? basis.received.bytes : 0; bytes < total;) {
     const piece = Math.min(step, total - bytes);
     for (const chunk of fillerOf(node, piece)) await fill(chunk);
     if (!hasUplink(node)) await node.world.clock.sleep(PIECE_MS);

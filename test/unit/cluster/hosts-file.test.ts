@@ -1,5 +1,5 @@
 import { describe, expect, test } from "bun:test";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { editHosts, type HostsEntry, resolveIn, withoutBlock } from "../../../src/cluster/hosts-file.ts";
 
 const own: HostsEntry = { address: "100.64.0.6", name: "pve3", dnsName: "pve3.tail1234.ts.net" };
@@ -97,8 +97,8 @@ const entries = fc.constantFrom(
 );
 
 describe("hosts file, for any text", () => {
-  test("each name resolves to its address and to no other", () => {
-    fc.assert(
+  test("each name resolves to its address and to no other", async () => {
+    await fc.assert(
       fc.property(hostsText, entries, (text, wanted) => {
         const edited = editHosts(text, wanted);
         for (const entry of wanted) {
@@ -109,8 +109,8 @@ describe("hosts file, for any text", () => {
     );
   });
 
-  test("editing twice changes nothing more", () => {
-    fc.assert(
+  test("editing twice changes nothing more", async () => {
+    await fc.assert(
       fc.property(hostsText, entries, (text, wanted) => {
         const once = editHosts(text, wanted);
         expect(editHosts(once, wanted)).toBe(once);
@@ -119,8 +119,8 @@ describe("hosts file, for any text", () => {
     );
   });
 
-  test("lines that name none of ours stay byte for byte, in their order", () => {
-    fc.assert(
+  test("lines that name none of ours stay byte for byte, in their order", async () => {
+    await fc.assert(
       fc.property(hostsText, entries, (text, wanted) => {
         const ours = (word: string) =>
           wanted.some(({ name: short }) =>
@@ -143,10 +143,10 @@ describe("hosts file, for any text", () => {
     );
   });
 
-  test("every byte of a foreign line stays, its ending too, whatever stands in the file", () => {
+  test("every byte of a foreign line stays, its ending too, whatever stands in the file", async () => {
     const any = fc.string({ unit: "binary" }).map((text) => text.replaceAll("\n", ""));
     const lines = fc.array(fc.oneof(line, any), { maxLength: 8 });
-    fc.assert(
+    await fc.assert(
       fc.property(lines, fc.constantFrom("\n", "\r\n"), entries, (all, ending, wanted) => {
         const names = new RegExp(wanted.map((entry) => entry.name).join("|"), "i");
         const isForeign = (one: string) => !names.test(one) && !one.startsWith("# BEGIN tailmox");
@@ -163,8 +163,8 @@ describe("hosts file, for any text", () => {
     );
   });
 
-  test("survives any text at all", () => {
-    fc.assert(
+  test("survives any text at all", async () => {
+    await fc.assert(
       fc.property(fc.string({ unit: "binary" }), (text) => {
         expect(resolveIn(editHosts(text, [own]), "pve3")).toContain("100.64.0.6");
       }),

@@ -1,5 +1,5 @@
 import { afterAll, expect, test } from "bun:test";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { UserError } from "../../../src/errors.ts";
 import { openControlPlane } from "../../../src/tailnet/api/open.ts";
 import { anyJsonLike, anyText } from "./texts.ts";
@@ -46,7 +46,7 @@ test.each(["hosted", "headscale"])(
     const samples = [DEVICES, SERVICES, HOSTS, HEADSCALE].map((sample) => anyJsonLike(sample));
     asked = 0;
     await fc.assert(
-      fc.asyncProperty(fc.oneof(...samples, anyText("{}")), async (text) => {
+      fc.property(fc.oneof(...samples, anyText("{}")), async (text) => {
         body = text;
         const answers = [
           plane.devices(),

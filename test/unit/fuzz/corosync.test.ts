@@ -1,5 +1,5 @@
 import { expect, test } from "bun:test";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { parseSettingsFile } from "../../../src/links/forecast/timers.ts";
 import { knetStats, parseCmap } from "../../../src/pve/corosync/cmap.ts";
 import { editCorosyncConf, parseCorosyncConf } from "../../../src/pve/corosync/conf.ts";
@@ -23,8 +23,8 @@ totem {
 }
 `;
 
-test("a corosync.conf, however damaged, is read, or it is none", () => {
-  fc.assert(
+test("a corosync.conf, however damaged, is read, or it is none", async () => {
+  await fc.assert(
     fc.property(anyText(CONF), (text) => {
       const conf = parseCorosyncConf(text);
       for (const node of conf?.nodes ?? []) expect(typeof node.name).toBe("string");
@@ -34,8 +34,8 @@ test("a corosync.conf, however damaged, is read, or it is none", () => {
   );
 });
 
-test("an edit of a damaged corosync.conf is refused in words, or changes what was asked and no other line", () => {
-  fc.assert(
+test("an edit of a damaged corosync.conf is refused in words, or changes what was asked and no other line", async () => {
+  await fc.assert(
     fc.property(anyText(CONF), (text) => {
       const edited = survives(() => editCorosyncConf(text, { totem: { token: 5000 }, link: {} }));
       if (edited === undefined) return;
@@ -46,9 +46,9 @@ test("an edit of a damaged corosync.conf is refused in words, or changes what wa
   );
 });
 
-test("corosync's figures are read without a fault", () => {
+test("corosync's figures are read without a fault", async () => {
   const cmap = "stats.knet.node2.link0.connected (u8) = 1\nstats.knet.node2.link0.mtu (u32) = 1125\n";
-  fc.assert(
+  await fc.assert(
     fc.property(anyText(cmap), (text) => {
       for (const [id] of knetStats(parseCmap(text))) expect(id).toBeGreaterThanOrEqual(0);
     }),

@@ -1,5 +1,5 @@
 import { expect, test } from "bun:test";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { parseClockSync } from "../../../src/host/clock-skew.ts";
 import { managesHosts } from "../../../src/host/cloud-init.ts";
 import { parseFreeBytes } from "../../../src/host/free-space.ts";
@@ -19,12 +19,12 @@ import { anyJsonLike, anyText } from "./texts.ts";
 
 const RUNS = { numRuns: 500 };
 
-test("what iproute2 says, however damaged, is addresses or nothing", () => {
+test("what iproute2 says, however damaged, is addresses or nothing", async () => {
   const addresses = [{ ifname: "vmbr0", addr_info: [{ family: "inet", local: "10.0.0.2", prefixlen: 24 }] }];
   const routes = [{ dst: "default", gateway: "10.0.0.1", nexthops: [{ gateway: "10.0.0.3" }] }];
   const neighbours = [{ dst: "10.0.0.1", lladdr: "BC:24:11:00:00:01", state: ["REACHABLE"] }];
   const samples = [addresses, routes, neighbours].map((sample) => anyJsonLike(sample));
-  fc.assert(
+  await fc.assert(
     fc.property(fc.oneof(...samples, anyText(JSON.stringify(addresses))), (text) => {
       for (const { address } of parseAddresses(text)) expect(typeof address).toBe("string");
       for (const gateway of parseGateways(text)) expect(typeof gateway).toBe("string");
@@ -35,7 +35,7 @@ test("what iproute2 says, however damaged, is addresses or nothing", () => {
   );
 });
 
-test("what the host's small tools and files say is read without a fault", () => {
+test("what the host's small tools and files say is read without a fault", async () => {
   const ping = "64 bytes from 10.0.0.1: icmp_seq=2 ttl=64 time=21.0 ms\nFrom 10.0.0.1 icmp_seq=1 Filtered\n";
   const others = [
     "nameserver 10.0.0.1\n",
@@ -49,7 +49,7 @@ test("what the host's small tools and files say is read without a fault", () => 
   ];
   const files =
     "nfs: nas\n\tserver pve1\nceph: c\n\tmonhost a:6789,b\nnas:/x /mnt nfs 0 0\n//nas/s /m cifs\n";
-  fc.assert(
+  await fc.assert(
     fc.property(anyText(ping, files, ...others), (text) => {
       for (const { ms } of parseEchoes(text)) expect(typeof ms).toBe("number");
       parsePingRefusal(text, text);

@@ -1,5 +1,5 @@
 import { expect, test } from "bun:test";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import type { Reader } from "../../../src/host/host.ts";
 import { parseJson } from "../../../src/host/json.ts";
 import { parseFacts, readPacket } from "../../../src/links/discovery/beacon-protocol.ts";
@@ -9,13 +9,13 @@ import { anyJsonLike, anyText, survives } from "./texts.ts";
 
 const RUNS = { numRuns: 300 };
 
-test("a latency matrix, however damaged, is read, or refused in words", () => {
+test("a latency matrix, however damaged, is read, or refused in words", async () => {
   const csv = "host,pve1,pve2\npve1,,20\npve2,20,\n";
   const json = {
     hosts: ["pve1", "pve2"],
     links: [{ from: "pve1", to: "pve2", rttMs: 20, sent: 10, lost: 0 }],
   };
-  fc.assert(
+  await fc.assert(
     fc.property(fc.oneof(anyText(csv, JSON.stringify(json)), anyJsonLike(json)), (text) => {
       survives(() => parseLatencyMatrix(text, "hosts.csv"));
     }),
@@ -33,7 +33,7 @@ test("what the guard wrote down, however damaged, is read, refused in words, or 
     saved: [],
   };
   await fc.assert(
-    fc.asyncProperty(fc.oneof(anyText(JSON.stringify(armed)), anyJsonLike(armed)), async (text) => {
+    fc.property(fc.oneof(anyText(JSON.stringify(armed)), anyJsonLike(armed)), async (text) => {
       const reader: Reader = {
         name: "pve1",
         text: async () => text,
@@ -49,8 +49,8 @@ test("what the guard wrote down, however damaged, is read, refused in words, or 
   );
 });
 
-test("a packet from anybody on the tailnet is read, or it is none", () => {
-  fc.assert(
+test("a packet from anybody on the tailnet is read, or it is none", async () => {
+  await fc.assert(
     fc.property(anyText('{"tailmox":1,"kind":"ask"}'), (text) => {
       readPacket(text);
       parseFacts(parseJson(text));

@@ -1,5 +1,5 @@
 import { expect, test } from "bun:test";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { isShortRun } from "../../slice.ts";
 import { cpuMsOf } from "../cpu-time.ts";
 import { PARSERS } from "./parsers.ts";
@@ -7,8 +7,8 @@ import { anyText, survives } from "./texts.ts";
 
 test.each(Object.entries(PARSERS))(
   "%s: whatever stands there is read, or refused in words",
-  (_, [sample, read]) => {
-    fc.assert(fc.property(anyText(sample), (text) => void survives(() => read(text))));
+  async (_, [sample, read]) => {
+    await fc.assert(fc.property(anyText(sample), (text) => void survives(() => read(text))));
   },
 );
 
@@ -17,7 +17,7 @@ const LONGEST_MS = 1_000;
 
 test.each(Object.entries(PARSERS))(
   "%s: 1 MB from a hostile host is read within a second",
-  (_, [sample, read]) => {
+  async (_, [sample, read]) => {
     const lines = sample.match(/[^\n]*\n|[^\n]+/g) ?? [];
     for (const [index, line] of lines.entries()) {
       const many = line.repeat(Math.ceil(1_000_000 / line.length));
@@ -30,7 +30,7 @@ test.each(Object.entries(PARSERS))(
         fc.nat(sample.length).map((at) => sample.slice(at, at + 5) || "x"),
       ),
     );
-    fc.assert(
+    await fc.assert(
       fc.property(stretched, ([at, piece]) => {
         const filled = piece.repeat(Math.ceil(100_000 / piece.length));
         expectQuick(read, sample.slice(0, at) + filled + sample.slice(at));

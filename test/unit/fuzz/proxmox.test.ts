@@ -1,5 +1,5 @@
 import { expect, test } from "bun:test";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import type { Reader } from "../../../src/host/host.ts";
 import { readState } from "../../../src/host/state-file.ts";
 import { isFirewallOn } from "../../../src/membership/import/firewall-settings.ts";
@@ -30,8 +30,8 @@ Quorum:           2  \nFlags:            Quorate \n0x00000001          1 100.64.
 0x00000002          1 100.64.0.2
 `;
 
-test(".members, however damaged, is read whole or not at all, and never quorate by accident", () => {
-  fc.assert(
+test(".members, however damaged, is read whole or not at all, and never quorate by accident", async () => {
+  await fc.assert(
     fc.property(fc.oneof(anyJsonLike(MEMBERS), anyText(JSON.stringify(MEMBERS))), (text) => {
       const members = parseMembers(text);
       if (!members) return;
@@ -43,8 +43,8 @@ test(".members, however damaged, is read whole or not at all, and never quorate 
   );
 });
 
-test("pvecm status, however damaged, is quorate only where it says so, with figures", () => {
-  fc.assert(
+test("pvecm status, however damaged, is quorate only where it says so, with figures", async () => {
+  await fc.assert(
     fc.property(anyText(STATUS), (text) => {
       const status = parsePvecmStatus(text);
       if (!status) return;
@@ -65,7 +65,7 @@ test("Proxmox's files and the words of its tools are read without a fault", asyn
   const journal = "resolved node name 'pve1' to '100.64.0.1' for default node IP address\n";
   const created = { cluster: "tailmox", by: "tailmox up", at: "2026-01-01T00:00:00Z" };
   await fc.assert(
-    fc.asyncProperty(
+    fc.property(
       fc.oneof(anyText(guest, firewall, files, join, journal), anyJsonLike(created)),
       async (text) => {
         for (const [mac] of macsOf("100", parseGuestConfig(text)))

@@ -1,5 +1,5 @@
 import { expect, test } from "bun:test";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { readLoginAnswer, unmentionedFlags } from "../../../src/tailnet/cli/login.ts";
 import { parsePongs } from "../../../src/tailnet/cli/ping.ts";
 import {
@@ -48,8 +48,8 @@ const SERVICES = {
 const NAME = { service: "svc:tailmox", dnsName: "tailmox.tail1.ts.net" };
 const RUNS = { numRuns: 500 };
 
-test("tailscale status --json, however damaged, is a whole status or none", () => {
-  fc.assert(
+test("tailscale status --json, however damaged, is a whole status or none", async () => {
+  await fc.assert(
     fc.property(fc.oneof(anyJsonLike(STATUS), anyText(JSON.stringify(STATUS))), (text) => {
       const status = parseStatus(text);
       if (!status) return;
@@ -65,8 +65,8 @@ test("tailscale status --json, however damaged, is a whole status or none", () =
   );
 });
 
-test("settings of serve, however damaged, are the web page's only with nothing else at its name", () => {
-  fc.assert(
+test("settings of serve, however damaged, are the web page's only with nothing else at its name", async () => {
+  await fc.assert(
     fc.property(
       fc.oneof(anyJsonLike(SERVE), anyJsonLike(SERVICES), anyText(JSON.stringify(SERVE))),
       (text) => {
@@ -80,7 +80,7 @@ test("settings of serve, however damaged, are the web page's only with nothing e
   );
 });
 
-test("the client's other answers are read without a fault", () => {
+test("the client's other answers are read without a fault", async () => {
   const prefs = {
     RouteAll: true,
     NetfilterMode: 2,
@@ -89,7 +89,7 @@ test("the client's other answers are read without a fault", () => {
   };
   const pong = "pong from pve2 (100.64.0.2) via DERP(fra) in 143ms\n";
   const refusal = "requires mentioning all\n\ttailscale up --ssh --operator='o p'\n";
-  fc.assert(
+  await fc.assert(
     fc.property(fc.oneof(anyJsonLike(prefs), anyText(JSON.stringify(prefs), pong, refusal)), (text) => {
       parsePrefs(text);
       readLoginAnswer(1, text);

@@ -1,4 +1,4 @@
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { UserError } from "../../../src/errors.ts";
 
 /** Any text at all, any JSON, and each sample with a piece cut out, doubled, or put in its middle. */

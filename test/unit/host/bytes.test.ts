@@ -2,7 +2,7 @@ import { afterAll, expect, test } from "bun:test";
 import { mkdtempSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { bytesOf, textOf } from "../../../src/host/bytes.ts";
 import { localTransport } from "../../../src/host/local.ts";
 import { run } from "../../../src/host/run.ts";
@@ -11,14 +11,14 @@ import { filesByCommand } from "../../../src/host/ssh.ts";
 const dir = mkdtempSync(join(tmpdir(), "bytes-"));
 afterAll(() => rmSync(dir, { recursive: true }));
 
-test("any bytes survive a round trip, and valid UTF-8 decodes normally", () => {
-  fc.assert(
+test("any bytes survive a round trip, and valid UTF-8 decodes normally", async () => {
+  await fc.assert(
     fc.property(fc.uint8Array({ maxLength: 40 }), (bytes) => {
       expect(Buffer.from(bytesOf(textOf(bytes))).equals(Buffer.from(bytes))).toBe(true);
     }),
     { numRuns: 3_000 },
   );
-  fc.assert(
+  await fc.assert(
     fc.property(fc.string({ unit: "binary" }), fc.string({ unit: "binary" }), (one, other) => {
       expect(textOf(Buffer.from(one))).toBe(one);
       // Between stray bytes, too.

@@ -1,5 +1,5 @@
 import { describe, expect, test } from "bun:test";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { skewOfDate } from "../../../src/host/clock-skew.ts";
 import type { Reader } from "../../../src/host/host.ts";
 import { lansOf, parseAddresses } from "../../../src/host/network.ts";
@@ -100,9 +100,9 @@ test("the networks of this host are those of its addresses, without Tailscale's 
   ]);
 });
 
-test("no text of another program throws (property)", () => {
+test("no text of another program throws (property)", async () => {
   const json = fc.json().map((text) => text.replaceAll("a", "addr_info"));
-  fc.assert(
+  await fc.assert(
     fc.property(fc.oneof(fc.string(), json), (text) => {
       parseEchoes(text);
       parsePingRefusal(text, text);

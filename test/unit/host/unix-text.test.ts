@@ -1,10 +1,10 @@
 import { expect, test } from "bun:test";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { run } from "../../../src/host/run.ts";
 import { trim, unix } from "../../../src/host/unix-text.ts";
 
 const unit = fc.constantFrom(..."ab#[.-$ \t\n\n\r\v\f\u0085\u00a0\u2028\u2029\u3000\ufeff");
-const texts = fc.sample(fc.string({ unit, maxLength: 12 }), { numRuns: 500, seed: 1 });
+const texts = await fc.sample(fc.string({ unit, maxLength: 12 }), { numRuns: 500, seed: 1 });
 
 /** Puts brackets around each match, as Perl finds them in the bytes of each text. */
 async function markedByPerl({ source, flags }: RegExp): Promise<string[]> {

@@ -37,7 +37,7 @@ async function asked(
     }
     const argv = guestsProbe("pve1").argv.map((word) => word.replace(/^\/(etc|var)\//, `${root}/$1/`));
     const { exitCode, stdout } = Bun.spawnSync(argv);
-    return { answers: new Map([["guests", { exitCode, stdout: stdout.toString() }]]) };
+    return { answers: new Map([["guests", { exitCode: exitCode ?? -1, stdout: stdout.toString() }]]) };
   } finally {
     await rm(root, { recursive: true });
   }
@@ -78,7 +78,7 @@ test.each(RELEASES)("backups as vzdump of %s logs them", (release) => {
   const root = recordedHost(`${release}/backed-up`).files;
   const argv = guestsProbe("pve3").argv.map((word) => word.replace(/^\/(etc|var)\//, `${root}/$1/`));
   const { exitCode, stdout } = Bun.spawnSync(argv);
-  const answers = new Map([["guests", { exitCode, stdout: stdout.toString() }]]);
+  const answers = new Map([["guests", { exitCode: exitCode ?? -1, stdout: stdout.toString() }]]);
   const { copies, notSaved } = replicasOf(new Map([["pve3", { answers }]]));
   const place = "/var/lib/vz";
   expect(copies.toSorted((a, b) => Number(a.guest) - Number(b.guest))).toMatchObject([

@@ -29,7 +29,7 @@ test("the hardware probe describes this machine", () => {
   const { stdout, exitCode } = Bun.spawnSync([...NODE_PROBES.nodeHardware.argv]);
   const { hardware } = parseNodeFacts(
     "here",
-    new Map([["nodeHardware", { exitCode, stdout: String(stdout) }]]),
+    new Map([["nodeHardware", { exitCode: exitCode ?? -1, stdout: String(stdout) }]]),
   );
   expect(hardware).toMatchObject({ cpus: cpus().length, arch: machine() });
   expect(hardware?.freeBytes).toBeGreaterThan(0);

@@ -1,5 +1,5 @@
 import { expect, test } from "bun:test";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { inFstab, inStorages, readRemoteServers } from "../../../src/pve/remote-servers.ts";
 
 test("the servers of storages, mounts and the resolver are listed with what uses them", async () => {
@@ -48,8 +48,8 @@ files.example:/export /mnt/files nfs defaults 0 0
   ]);
 });
 
-test("arbitrary text yields no empty server, and never throws", () => {
-  fc.assert(
+test("arbitrary text yields no empty server, and never throws", async () => {
+  await fc.assert(
     fc.property(fc.string(), (text) => {
       for (const { server } of [...inStorages(text), ...inFstab(text)]) expect(server).not.toBe("");
     }),

@@ -1,5 +1,5 @@
 import { describe, expect, test } from "bun:test";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { parseCorosyncConf } from "../../../src/pve/corosync/conf.ts";
 import { parseMembers } from "../../../src/pve/membership.ts";
 import {
@@ -89,7 +89,7 @@ test("no text of a Proxmox tool makes a parser throw", async () => {
   const conf = (await host.text("/etc/pve/corosync.conf")) ?? "";
   const members = (await host.text("/etc/pve/.members")) ?? "";
   const status = recorded("pve9/three-members", "pvecm status").stdout;
-  fc.assert(
+  await fc.assert(
     fc.property(
       fc.oneof(fc.string({ unit: "binary" }), fc.json(), torn(status), torn(conf), torn(members)),
       (text) => {

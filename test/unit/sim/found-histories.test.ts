@@ -353,16 +353,18 @@ const FOUND: Record<string, History> = {
   },
   // These depend on the exact timing of their seeds.
   "a second failover from a node keeps the record of the disks that the first one left there":
-    historyOf(9618),
-  "a failover that recover --keep reverses leaves no job disabled": historyOf(1999),
-  "a node does not leave with a guest whose other instance waits for the owner's decision": historyOf(2404),
-  "doctor names a lock that keeps a guest from being backed up": historyOf(2000015),
-  "a scheduled test is repeated if a replication run replaces its snapshot": historyOf(41058),
+    await historyOf(9618),
+  "a failover that recover --keep reverses leaves no job disabled": await historyOf(1999),
+  "a node does not leave with a guest whose other instance waits for the owner's decision":
+    await historyOf(2404),
+  "doctor names a lock that keeps a guest from being backed up": await historyOf(2000015),
+  "a scheduled test is repeated if a replication run replaces its snapshot": await historyOf(41058),
   "an unfinished upgrade does not hide a guest that is off on another node": {
-    ...historyOf(43268),
+    ...(await historyOf(43268)),
     storage: "thin",
   },
-  "a failover that is put back does not start a guest that the owner has shut down since": historyOf(41320),
+  "a failover that is put back does not start a guest that the owner has shut down since":
+    await historyOf(41320),
 };
 
 test.each(Object.entries(FOUND))("%s", async (_, history) => {

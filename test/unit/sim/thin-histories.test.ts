@@ -16,9 +16,9 @@ const FOUND: Record<string, History> = {
     guests: [{ kind: "ct", replicas: 1 }],
     events: ["crash", { kind: "move by hand", node: 1 }],
   },
-  "no snapshot keeps growing after the failed node has been removed": historyOf(22),
-  "nor does one that the node has taken itself for a failback": historyOf(235),
-  "a node does not leave in the middle of a migration": historyOf(216),
+  "no snapshot keeps growing after the failed node has been removed": await historyOf(22),
+  "nor does one that the node has taken itself for a failback": await historyOf(235),
+  "a node does not leave in the middle of a migration": await historyOf(216),
   "no sync is left of a guest that was deleted after its failover": {
     nodes: 4,
     homeNodes: 2,
@@ -33,11 +33,12 @@ const FOUND: Record<string, History> = {
     guests: [{ kind: "vm", replicas: 1 }],
     events: ["run jobs", "crash", "failover", { kind: "reuse a VMID", other: 1 }, "boot", "replicate"],
   },
-  "a point that is made from the replica does not get the name of another point": historyOf(2000124),
+  "a point that is made from the replica does not get the name of another point": await historyOf(2000124),
   // These are slow, so only the long run plays them.
   ...(process.env.TAILMOX_FAULTS && {
-    "no base stays for a node that HA has taken out of the job": historyOf(102),
-    "an interrupted migration and the record about a third node do not wait for each other": historyOf(1044),
+    "no base stays for a node that HA has taken out of the job": await historyOf(102),
+    "an interrupted migration and the record about a third node do not wait for each other":
+      await historyOf(1044),
   }),
 };
 

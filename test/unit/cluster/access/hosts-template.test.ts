@@ -1,5 +1,5 @@
 import { expect, test } from "bun:test";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import {
   editTemplate,
   type HostsEntry,
@@ -43,12 +43,12 @@ test("a LAN address that an administrator wrote for the host stays under its oth
   expect(resolveIn(written, "pve3")).toEqual(["100.64.0.6"]);
 });
 
-test("for any template editing twice changes nothing more, and lines without the host's name stay", () => {
+test("for any template editing twice changes nothing more, and lines without the host's name stay", async () => {
   const line = fc.oneof(
     fc.string({ unit: "grapheme" }).map((text) => text.replace(/[\r\n]/g, "")),
     fc.constantFrom("127.0.1.1 {{fqdn}} {{hostname}}", "10.0.0.5 nas", "10.0.0.6 $hostname www", "{# x #}"),
   );
-  fc.assert(
+  await fc.assert(
     fc.property(fc.array(line, { maxLength: 8 }), (lines) => {
       const text = lines.map((one) => `${one}\n`).join("");
       const once = editTemplate(text, [own]);

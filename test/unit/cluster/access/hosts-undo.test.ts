@@ -1,5 +1,5 @@
 import { expect, test } from "bun:test";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { editHosts, resolveIn, undoHosts } from "../../../../src/cluster/hosts-file.ts";
 
 const BEFORE = "127.0.0.1 localhost\n192.168.1.11 pve1.lan pve1 # by the installer\n10.0.0.9 nas\n";
@@ -31,12 +31,12 @@ test("a file without our block is left alone", () => {
   expect(undoHosts(BEFORE, BEFORE)).toBeUndefined();
 });
 
-test("the way there and back keeps any file", () => {
+test("the way there and back keeps any file", async () => {
   const line = fc.oneof(
     fc.constantFrom("192.168.1.11 pve1", "10.1.1.1 pve2 pve2.lan", "# note", "", "::1 localhost", "x"),
     fc.string().map((text) => text.replace(/[\r\n]/g, "")),
   );
-  fc.assert(
+  await fc.assert(
     fc.property(fc.array(line), (lines) => {
       const before = lines.map((each) => `${each}\n`).join("");
       fc.pre(!before.includes("tailmox"));

@@ -1,5 +1,5 @@
 import { describe, expect, test } from "bun:test";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { lanAccessOf } from "../../../../src/cluster/access/lan-rule.ts";
 import { ownLanOf } from "../../../../src/cluster/own-lan.ts";
 import { admits, parseFirewall, withoutHostRules } from "../../../../src/pve/firewall.ts";
@@ -28,7 +28,7 @@ describe("the rule for a node's LAN", () => {
     expect(lines.findIndex((line) => line.includes("tailmox"))).toBe(2);
   });
 
-  test("leaves every other byte as it was, also after its removal (property)", () => {
+  test("leaves every other byte as it was, also after its removal (property)", async () => {
     const line = fc.constantFrom(
       "[RULES]",
       "[rules] ",
@@ -39,7 +39,7 @@ describe("the rule for a node's LAN", () => {
       "# é",
       "IN Ping(DROP)",
     );
-    fc.assert(
+    await fc.assert(
       fc.property(fc.array(line, { maxLength: 8 }), (lines) => {
         const before = lines.join("\n");
         const after = edited(before);

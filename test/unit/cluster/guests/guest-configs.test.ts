@@ -21,7 +21,7 @@ async function probe(
     const stdout = result.stdout.toString().replaceAll(root, "/etc/pve");
     return {
       stdout,
-      configs: parseGuestConfigs(new Map([["guestConfigs", { exitCode: result.exitCode, stdout }]])),
+      configs: parseGuestConfigs(new Map([["guestConfigs", { exitCode: result.exitCode ?? -1, stdout }]])),
     };
   } finally {
     await rm(root, { recursive: true });

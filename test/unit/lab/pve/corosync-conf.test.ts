@@ -1,5 +1,5 @@
 import { describe, expect, test } from "bun:test";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import {
   formatCorosyncConf,
   nodesOf,
@@ -106,13 +106,13 @@ totem {
     expect(() => parseCorosyncConf(text)).toThrow(message);
   });
 
-  test("read and written again is the same, for any settings", () => {
+  test("read and written again is the same, for any settings", async () => {
     const key = fc
       .stringMatching(/^[a-z][a-z_0-9]{0,12}$/)
       .filter((name) => name !== "node" && name !== "interface");
     const value = fc.stringMatching(/^[A-Za-z0-9._-]{1,20}$/);
     const section = fc.dictionary(key, value, { maxKeys: 6 });
-    fc.assert(
+    await fc.assert(
       fc.property(
         fc.dictionary(key, fc.oneof(value, section), { maxKeys: 6 }),
         fc.array(section, { maxLength: 5 }),

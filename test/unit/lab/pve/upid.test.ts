@@ -1,5 +1,5 @@
 import { describe, expect, test } from "bun:test";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { logPath } from "../../../../lab/pve/tasks/task-files.ts";
 import { formatUpid, parseUpid } from "../../../../lab/pve/tasks/upid.ts";
 
@@ -20,7 +20,7 @@ describe("a task's identifier", () => {
     });
   });
 
-  test("comes back the same from its parts, for any of them", () => {
+  test("comes back the same from its parts, for any of them", async () => {
     const parts = fc.record({
       node: fc.stringMatching(/^[a-z0-9][a-z0-9-]{0,8}[a-z0-9]$/),
       pid: fc.integer({ min: 1, max: 0xffffffff }),
@@ -30,7 +30,7 @@ describe("a task's identifier", () => {
       id: fc.string({ maxLength: 12, unit: "grapheme-ascii" }),
       user: fc.constantFrom("root@pam", "root@pam!token"),
     });
-    fc.assert(
+    await fc.assert(
       fc.property(parts, (given) => {
         expect(parseUpid(formatUpid(given))).toMatchObject(given);
       }),

@@ -1,5 +1,5 @@
 import { describe, expect, test } from "bun:test";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { judgeUdp, linkWarnings, udpObstacles, udpUnproven } from "../../../../src/links/check/udp.ts";
 import type { BeaconAnswer, Echo } from "../../../../src/links/discovery/beacon-client.ts";
 
@@ -77,12 +77,12 @@ describe("UDP to a peer", () => {
     expect(linkWarnings(knet(true))).toEqual([]);
   });
 
-  test("never counts as proven without an echo or a link of corosync (property)", () => {
+  test("never counts as proven without an echo or a link of corosync (property)", async () => {
     const echo = fc.constantFrom<Echo>("silent", "refused");
     const map = fc.array(echo, { minLength: 8, maxLength: 8 }).map((all) => {
       return new Map(PORTS.map((port, index): [number, Echo] => [port, all[index] ?? "silent"]));
     });
-    fc.assert(
+    await fc.assert(
       fc.property(map, fc.option(map, { nil: undefined }), fc.boolean(), (echoes, byShell, told) => {
         const beacon = { echoes, answers: told };
         expect(judgeUdp({ beacon, byShell }).kind).not.toBe("both ways");

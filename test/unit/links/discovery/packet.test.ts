@@ -1,5 +1,5 @@
 import { describe, expect, test } from "bun:test";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import {
   joinFacts,
   LONGEST_PACKET,
@@ -29,7 +29,7 @@ describe("a datagram of the beacon", () => {
     expect(readPacket(later("shouted"))).toEqual({ kind: "other version", nonce, speaks: 7, asks: false });
   });
 
-  test("with any content does no harm, and is not read if it is too long (property)", () => {
+  test("with any content does no harm, and is not read if it is too long (property)", async () => {
     const valid = fc.record({
       tailmox: fc.oneof(fc.integer(), fc.constant(1), fc.string()),
       nonce: fc.oneof(fc.constant(nonce), fc.string()),
@@ -44,7 +44,7 @@ describe("a datagram of the beacon", () => {
       fc.json(),
       valid.map((json) => JSON.stringify(json)),
     );
-    fc.assert(
+    await fc.assert(
       fc.property(any, (text) => {
         const packet = readPacket(text);
         if (packet) expect(text.length).toBeLessThanOrEqual(LONGEST_PACKET);
@@ -91,8 +91,8 @@ describe("a host's facts", () => {
     expect(parseFacts({ ...factsOf(), later: "field" })).toEqual(factsOf());
   });
 
-  test("of any form do no harm (property)", () => {
-    fc.assert(
+  test("of any form do no harm (property)", async () => {
+    await fc.assert(
       fc.property(fc.jsonValue(), (json) => {
         const facts = parseFacts(json);
         expect(facts === undefined || typeof facts.node === "string").toBe(true);

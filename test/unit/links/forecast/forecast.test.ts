@@ -1,5 +1,5 @@
 import { describe, expect, test } from "bun:test";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import type { SettingsFor } from "../../../../src/links/forecast/advice.ts";
 import { FORECAST_DEFAULTS, forecast, isWorthTuning } from "../../../../src/links/forecast/forecast.ts";
 import type { Mesh } from "../../../../src/links/forecast/mesh.ts";
@@ -164,7 +164,7 @@ test("a forecast shows the best node IDs beside the present ones, with the nodes
   expect(new Set(ring.best.order.slice(0, 3))).toEqual(new Set(["h0", "h2", "h4"]));
 });
 
-test("any full mesh gets a forecast of finite figures in bounded time", () => {
+test("any full mesh gets a forecast of finite figures in bounded time", async () => {
   const links = fc.record({
     rttMs: fc.oneof(fc.constant(0), fc.double({ min: 0, max: 2000, noNaN: true })),
     jitterMs: fc.oneof(fc.constant(0), fc.double({ min: 0, max: 500, noNaN: true })),
@@ -180,7 +180,7 @@ test("any full mesh gets a forecast of finite figures in bounded time", () => {
       }),
     ),
   );
-  fc.assert(
+  await fc.assert(
     fc.property(meshes, fc.constantFrom(tuned, pve9), (mesh, settingsFor) => {
       const { changes, figures, ring } = judge(mesh, settingsFor, { runs: 2, hours: 6 });
       const counts = changes ? [changes.low, changes.mean, changes.high] : [0, 0, 0];

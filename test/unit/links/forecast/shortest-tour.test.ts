@@ -1,5 +1,5 @@
 import { describe, expect, test } from "bun:test";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import {
   exactTour,
   searchTour,
@@ -21,8 +21,8 @@ const costOf =
     table[from]?.[to] ?? 0;
 
 describe("the shortest tour", () => {
-  test("exact search finds what trying all orders finds, also where directions differ", () => {
-    fc.assert(
+  test("exact search finds what trying all orders finds, also where directions differ", async () => {
+    await fc.assert(
       fc.property(costTables, (table) => {
         const cost = costOf(table);
         const found = exactTour(table.length, cost);
@@ -33,8 +33,8 @@ describe("the shortest tour", () => {
     );
   });
 
-  test("a tour has the same length from wherever it starts", () => {
-    fc.assert(
+  test("a tour has the same length from wherever it starts", async () => {
+    await fc.assert(
       fc.property(costTables, fc.nat(7), (table, turn) => {
         const cost = costOf(table);
         const tour = inOrder(table.length);

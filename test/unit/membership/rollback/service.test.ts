@@ -1,5 +1,5 @@
 import { describe, expect, test } from "bun:test";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { openGate } from "../../../../src/host/gate.ts";
 import { openHost } from "../../../../src/host/host.ts";
 import { noJournal } from "../../../../src/host/log.ts";
@@ -265,8 +265,8 @@ describe("comparing digests", () => {
   const list = (files: readonly string[], sum: string) =>
     files.map((name) => `${sum}  /etc/pve/${name}\n`).join("");
 
-  test("finds no difference between equal lists, and reports every file whose sum differs", () => {
-    fc.assert(
+  test("finds no difference between equal lists, and reports every file whose sum differs", async () => {
+    await fc.assert(
       fc.property(names, (files) => {
         expect(compareDigests(list(files, SUM), list([...files].reverse(), SUM))).toEqual({
           files: files.length,

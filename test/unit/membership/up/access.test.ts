@@ -1,5 +1,5 @@
 import { describe, expect, test } from "bun:test";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { parseSs, parseWho, readAdministrators } from "../../../../src/membership/up/lockout.ts";
 import { lockedOut, parseFirewall } from "../../../../src/pve/firewall.ts";
 import { cpuMsOf } from "../../cpu-time.ts";
@@ -47,7 +47,7 @@ describe("Proxmox's firewall", () => {
     expect(out(`${set}100.64.0.0/10\n`, { tailscaleFirst: false })).toEqual([]);
   });
 
-  test("accepts nobody who is not listed, whatever the file contains (property)", () => {
+  test("accepts nobody who is not listed, whatever the file contains (property)", async () => {
     const word = fc.constantFrom(
       "[OPTIONS]",
       "[IPSET management]",
@@ -59,7 +59,7 @@ describe("Proxmox's firewall", () => {
       "10.0.0.0/8",
     );
     const text = fc.array(fc.oneof(word, fc.string())).map((lines) => lines.join("\n"));
-    fc.assert(
+    await fc.assert(
       fc.property(text, (some) => {
         const { management } = parseFirewall(some);
         expect(management.every(({ bits }) => bits >= 0)).toBe(true);

@@ -1,5 +1,5 @@
 import { describe, expect, test } from "bun:test";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { decide, type LocalHost } from "../../../../src/membership/up/rules.ts";
 import { cluster, here, member, own, pair, peer, standalone } from "../../pve/facts.ts";
 
@@ -78,9 +78,9 @@ describe("a provisional single-node cluster", () => {
     expect(refused).toMatchObject({ refusal: { why: "other cluster" } });
   });
 
-  test("among any number of them, all but one yield, and all to the same", () => {
+  test("among any number of them, all but one yield, and all to the same", async () => {
     const numbers = fc.uniqueArray(fc.integer({ min: 1, max: 250 }), { minLength: 2, maxLength: 6 });
-    fc.assert(
+    await fc.assert(
       fc.property(numbers, (all) => {
         const hosts = all.map((number) => ({ name: `pve${number}`, address: `100.64.0.${number}` }));
         const targets = hosts.map((host) => {

@@ -1,5 +1,5 @@
 import { describe, expect, test } from "bun:test";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { decide } from "../../../../src/membership/up/rules.ts";
 import { here, own, peer, SILENT, standalone, unknown } from "../../pve/facts.ts";
 
@@ -71,13 +71,13 @@ describe("the founder of the cluster", () => {
     expect(decide(here, [], {})).toMatchObject({ kind: "create", alone: true });
   });
 
-  test("is the same for all hosts that see the same peers", () => {
+  test("is the same for all hosts that see the same peers", async () => {
     const hosts = fc.uniqueArray(fc.tuple(fc.integer({ min: 1, max: 250 }), fc.integer({ min: 0, max: 2 })), {
       selector: ([number]) => number,
       minLength: 1,
       maxLength: 6,
     });
-    fc.assert(
+    await fc.assert(
       fc.property(hosts, (all) => {
         const named = all.map(([number, guests]) => ({
           name: `pve${number}`,

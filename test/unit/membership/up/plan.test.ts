@@ -1,5 +1,5 @@
 import { describe, expect, test } from "bun:test";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { editHosts, namesOfAll, resolveIn } from "../../../../src/cluster/hosts-file.ts";
 import { HOSTS_TEMPLATE } from "../../../../src/host/cloud-init.ts";
 import { openGate } from "../../../../src/host/gate.ts";
@@ -69,7 +69,7 @@ describe("the plan", () => {
       isKnownThere: fc.boolean(),
     });
     await fc.assert(
-      fc.asyncProperty(anyWorld, fc.nat(7), async (start, done) => {
+      fc.property(anyWorld, fc.nat(7), async (start, done) => {
         const whole = world(start);
         for (const step of await plan(whole)) await apply(whole, step);
         expect(whole.decision.kind).toBe("already member");

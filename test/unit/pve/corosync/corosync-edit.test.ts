@@ -1,5 +1,5 @@
 import { describe, expect, test } from "bun:test";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { UserError } from "../../../../src/errors.ts";
 import { parseSettingsFile } from "../../../../src/links/forecast/timers.ts";
 import {
@@ -192,8 +192,8 @@ const edit = fc.record({
 });
 
 describe("any edit of any corosync.conf", () => {
-  test("sets what was asked, and the file still is what it was otherwise", () => {
-    fc.assert(
+  test("sets what was asked, and the file still is what it was otherwise", async () => {
+    await fc.assert(
       fc.property(conf, edit, (text, asked) => {
         const edited = editCorosyncConf(text, asked);
         expect(presentValues(edited, asked)).toEqual(asked);
@@ -214,8 +214,8 @@ describe("any edit of any corosync.conf", () => {
     );
   });
 
-  test("made twice is the same as made once", () => {
-    fc.assert(
+  test("made twice is the same as made once", async () => {
+    await fc.assert(
       fc.property(conf, edit, (text, asked) => {
         const once = editCorosyncConf(text, asked);
         expect(editCorosyncConf(once, asked)).toBe(once);

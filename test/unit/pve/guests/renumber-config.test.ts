@@ -1,5 +1,5 @@
 import { describe, expect, test } from "bun:test";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import {
   renumberConfig,
   renumberJobs,
@@ -63,7 +63,7 @@ describe("a VM's configuration", () => {
     ]);
   });
 
-  test("is unchanged by renumbering and renumbering back, whatever it contains", () => {
+  test("is unchanged by renumbering and renumbering back, whatever it contains", async () => {
     const id = fc.integer({ min: 100, max: 120 });
     const volume = fc.tuple(id, id, fc.nat(3), fc.constantFrom(...KINDS)).map(([owner, base, disk, kind]) => {
       const name = `vm-${owner}-disk-${disk}`;
@@ -82,7 +82,7 @@ describe("a VM's configuration", () => {
         .map((parts) => parts.join(": ")),
       fc.string(),
     );
-    fc.assert(
+    await fc.assert(
       fc.property(fc.array(line), id, (lines, from) => {
         const text = lines.join("\n");
         const there = renumberConfig(text, from, 999);

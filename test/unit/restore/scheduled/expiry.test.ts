@@ -141,7 +141,7 @@ test("a deletion that fails is reported and tried again", () =>
 
 test("a deletion that is killed at any change is finished", async () => {
   let changes = 0;
-  for (let outcome: unknown = "killed"; outcome === "killed"; )
+  for (let outcome: unknown = "killed"; outcome === "killed";)
     outcome = await withDeleted(async (sim, dataset) => {
       await set(sim, KEEP_DELETED, "1d");
       const ended = await sim.runUntilKilled("pve2", ++changes, runScheduledPoints, { isService: true });

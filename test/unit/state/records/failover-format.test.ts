@@ -1,5 +1,5 @@
 import { expect, test } from "bun:test";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { formatState, parseState } from "../../../../src/host/state-file.ts";
 import {
   decodeFailover,
@@ -103,8 +103,8 @@ function rewritten(record: object): StoredFailover {
   return file && JSON.parse(formatState(FAILOVERS_STATE, file)).takeovers[0];
 }
 
-test("each record of 4a6c74f8 is unchanged after this release has rewritten it", () => {
-  fc.assert(
+test("each record of 4a6c74f8 is unchanged after this release has rewritten it", async () => {
+  await fc.assert(
     fc.property(written, (record) => {
       expect<object>(rewritten(record)).toEqual(record);
     }),
@@ -112,7 +112,7 @@ test("each record of 4a6c74f8 is unchanged after this release has rewritten it",
   );
 });
 
-test("any record that 4a6c74f8 accepts keeps its data, its remaining work and its expiry", () => {
+test("any record that 4a6c74f8 accepts keeps its data, its remaining work and its expiry", async () => {
   const meaningOf = ({
     stage,
     kept,
@@ -130,7 +130,7 @@ test("any record that 4a6c74f8 accepts keeps its data, its remaining work and it
       ? { expires: kept.length > 0 && (reason === "deleted" || Boolean(reason && detected)) }
       : { jobs, haState, mustStart, trouble, detected, willStart: mustStart && !isGivenUp }),
   });
-  fc.assert(
+  await fc.assert(
     fc.property(anything, (record) => {
       const once = rewritten(record);
       expect(meaningOf(once)).toEqual(meaningOf(asStored(record)));
@@ -140,8 +140,10 @@ test("any record that 4a6c74f8 accepts keeps its data, its remaining work and it
   );
 });
 
-test("a lack of space is stored as one, whatever its message says", () => {
-  const records = fc.sample(data, 1).map((one) => decodeFailover(asStored({ ...one, stage: "saving" })));
+test("a lack of space is stored as one, whatever its message says", async () => {
+  const records = (await fc.sample(data, { numRuns: 1 })).map((one) =>
+    decodeFailover(asStored({ ...one, stage: "saving" })),
+  );
   const obstacle = { kind: "no space", message: "the thin pool is full" } as const;
   const stored = records.filter(isOpen).map((one) => encodeFailover({ ...one, obstacle }));
   expect(stored.map(decodeFailover).map(waitsForSpace)).toEqual([true]);

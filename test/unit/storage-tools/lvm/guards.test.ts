@@ -207,7 +207,7 @@ async function recordsOf(pool: FilePool, from: number): Promise<string[]> {
   const end = pool.end("send", "pve/new", "id=new", String(from * MIB), "id=old", "pve/old");
   const stream = Bun.zstdDecompressSync(Buffer.concat(await Array.fromAsync(outputOf(end))));
   const records = [];
-  for (let at = 0; at < stream.length; ) {
+  for (let at = 0; at < stream.length;) {
     const [kind, start, length] = [
       stream.toString("latin1", at, at + 1),
       stream.readUIntBE(at + 3, 6),

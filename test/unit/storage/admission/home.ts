@@ -56,7 +56,7 @@ export async function worstAges(
   isOver: () => boolean,
 ) {
   const guests = Object.keys(bytes).map((id) => ({ id, worst: 0, unsent: [] as [string, number][] }));
-  for (const startMs = sim.clock.monotonic(); !isOver() && sim.clock.monotonic() - startMs < 5 * HOUR; ) {
+  for (const startMs = sim.clock.monotonic(); !isOver() && sim.clock.monotonic() - startMs < 5 * HOUR;) {
     for (const guest of guests) {
       const { id, unsent } = guest;
       // The replica may lack anything that was written after the write before the oldest unsent one.

@@ -208,6 +208,6 @@ test(
 
 test.each([1000003, 1000005, 1000009, 1000027, 1000032, 1000035, 1000096])(
   "no pool fills in the history %d",
-  async (seed) => expect((await play(historyOf(seed))).failure).toBeUndefined(),
+  async (seed) => expect((await play(await historyOf(seed))).failure).toBeUndefined(),
   SLOW,
 );

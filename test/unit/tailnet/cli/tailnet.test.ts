@@ -1,5 +1,5 @@
 import { describe, expect, test } from "bun:test";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { parsePongs } from "../../../../src/tailnet/cli/ping.ts";
 import { parsePrefs, parseStatus, withTag } from "../../../../src/tailnet/cli/tailnet.ts";
 
@@ -91,8 +91,8 @@ describe("tailscale status --json", () => {
     expect(parseStatus(text)).toMatchObject({ state: "NeedsLogin", self: { tags: [], address: undefined } });
   });
 
-  test("any other text is no status, and nothing throws", () => {
-    fc.assert(
+  test("any other text is no status, and nothing throws", async () => {
+    await fc.assert(
       fc.property(fc.oneof(fc.string(), fc.json()), (text) => {
         expect(parseStatus(text)).toBeUndefined();
         parsePrefs(text);

@@ -1,5 +1,5 @@
 import { describe, expect, test } from "bun:test";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { parse, visit } from "jsonc-parser";
 import { accessOf, deviceNamed } from "../../../../src/tailnet/policy/access.ts";
 import { type EditOptions, editPolicy } from "../../../../src/tailnet/policy/edit.ts";
@@ -109,8 +109,8 @@ describe("editing a policy", () => {
     expect(text.replaceAll("\r\n", "")).not.toContain("\n");
   });
 
-  test("for any HuJSON an edit only puts text in, the result works, and a second edit finds nothing to do", () => {
-    fc.assert(
+  test("for any HuJSON an edit only puts text in, the result works, and a second edit finds nothing to do", async () => {
+    await fc.assert(
       fc.property(policyTexts(), fc.boolean(), (old, tests) => {
         const { text } = editPolicy(old, { ...OPTIONS, tests });
         expect(isSubsequence(old, text)).toBe(true);

@@ -1,5 +1,5 @@
 import { describe, expect, test } from "bun:test";
-import fc from "fast-check";
+import * as fc from "fast-check";
 import { featureFlags, guestAccessOf } from "../../../../src/cli/tailnet-flags.ts";
 import { NETWORK_FILE } from "../../../../src/state/records/network.ts";
 import { editPolicy } from "../../../../src/tailnet/policy/edit.ts";
@@ -44,8 +44,8 @@ describe("the rules for guests", () => {
     ]);
   });
 
-  test("an edit only inserts, makes any policy pass, and is not repeated", () => {
-    fc.assert(
+  test("an edit only inserts, makes any policy pass, and is not repeated", async () => {
+    await fc.assert(
       fc.property(policyTexts(), (before) => {
         const { text } = edit(before);
         let kept = 0;

@@ -1,4 +1,4 @@
-import fc from "fast-check";
+import * as fc from "fast-check";
 import type { Features } from "../../../../src/tailnet/policy/needs.ts";
 
 /** Everything that can be asked for. */
@@ -13,12 +13,10 @@ export const FEATURES: Features = {
 
 /** Valid policies as people write them: any rules, any blanks, comments and trailing commas between the tokens. */
 export function policyTexts(): fc.Arbitrary<string> {
-  return fc
-    .tuple(policies(), fc.infiniteStream(gaps()), fc.infiniteStream(fc.boolean()))
-    .map(([policy, gap, comma]) => {
-      const next = () => gap.next().value ?? "";
-      return `${next()}${write(policy, next, () => comma.next().value === true)}${next()}`;
-    });
+  return fc.tuple(policies(), fc.iterator(gaps()), fc.iterator(fc.boolean())).map(([policy, gap, comma]) => {
+    const next = () => gap.next().value ?? "";
+    return `${next()}${write(policy, next, () => comma.next().value === true)}${next()}`;
+  });
 }
 
 type Json = string | number | boolean | null | readonly Json[] | { readonly [name: string]: Json };
