@@ -1,4 +1,3 @@
-import { mkdir, symlink } from "node:fs/promises";
 import { join } from "node:path";
 import { projectDir } from "../../lab/paths.ts";
 import { ensureExecutable, readSources } from "../../scripts/build.ts";
@@ -19,10 +18,9 @@ export async function buildEarlierPackage(commit: string, directory: string): Pr
   const options = { cwd: directory, timeoutMs: 600_000 };
   await runOk(["git", "clone", "--quiet", "--shared", "--no-checkout", projectDir, "."], options);
   await runOk(["git", "checkout", "--quiet", commit], options);
-  await mkdir(join(directory, ".cache"));
-  for (const shared of ["node_modules", ".cache/bun"])
-    await symlink(join(projectDir, shared), join(directory, shared));
-  const path = await runOk([process.execPath, "--eval", BUILD], options);
+  // The package has to contain the runtime and the libraries that the commit was released with.
+  await runOk(["npm", "ci", "--no-audit", "--no-fund"], options);
+  const path = await runOk([join(directory, "node_modules/.bin/bun"), "--eval", BUILD], options);
   return path.trim();
 }
 
