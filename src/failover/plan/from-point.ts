@@ -9,7 +9,7 @@ import type { Left, Placed } from "../../placement/assess.ts";
 import { readSetup } from "../../pve/guests/guest.ts";
 import type { PveNode } from "../../pve/nodes.ts";
 import { readFailovers } from "../../state/records/failover-file.ts";
-import type { FailoverRecord } from "../../state/records/failovers.ts";
+import { type FailoverRecord, nameOf } from "../../state/records/failovers.ts";
 import { readSavedConfig, saveConfig } from "../../state/records/saved-configs.ts";
 import { readOpenSwitches } from "../../state/records/switches.ts";
 import { choosePoint, explainChoice, findVersion } from "../../versions/choose.ts";
@@ -52,10 +52,13 @@ export async function goBackAfterFailover(
   const guest = await readSetup(await cluster.config(), record.guest);
   let change = await readBegun(cluster, guest.id, snapshot);
   if (!change) {
-    const isItsResult = ({ guest: id, cause, takenMs, copiedMs }: FailoverRecord) =>
-      id === guest.id && cause === "restore" && takenMs >= record.takenMs && copiedMs === record.copiedMs;
+    // Only the order of the records says which came later, because their times are from the clocks of different nodes.
+    const records = await readFailovers(cluster.here, guest.id);
+    const position = records.findIndex((one) => nameOf(one) === nameOf(record));
+    const isItsResult = ({ cause, copiedMs }: FailoverRecord, index: number) =>
+      index > position && cause === "restore" && copiedMs === record.copiedMs;
     const mayBeThere = guest.settings.get("parent") === snapshot || !guest.sections.has(snapshot);
-    if (mayBeThere && (await readFailovers(cluster.here)).some(isItsResult)) return;
+    if (mayBeThere && records.some(isItsResult)) return;
     const { found, point } = await findVersion(cluster, guest.id, guest.home, snapshot);
 
     // The failover has paused the jobs and taken the guest from HA, and it starts the guest itself.

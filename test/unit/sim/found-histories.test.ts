@@ -365,6 +365,8 @@ const FOUND: Record<string, History> = {
   },
   "a failover that is put back does not start a guest that the owner has shut down since":
     await historyOf(41320),
+  "a failover goes back to its point although a node with a faster clock has restored that point before":
+    await historyOf(2004035),
 };
 
 test.each(Object.entries(FOUND))("%s", async (_, history) => {
