@@ -40,7 +40,6 @@ async function read({ zfs, name }: PveNode, dataset = DISK): Promise<Dataset> {
 
 const guids = ({ snapshots }: Dataset) => snapshots.map(({ guid }) => guid);
 
-/** Unlike `expect(...).rejects`, this lets the simulator's clock run meanwhile. */
 const errorOf = (work: Promise<unknown>) =>
   work.then(
     () => "no error",

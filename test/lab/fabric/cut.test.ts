@@ -75,8 +75,8 @@ describeLab("cutting and healing", () => {
   });
 
   test("a name that is not in the lab is a clear error, and so is a link of a host to itself", async () => {
-    expect(cutPair(plan, "pve1", "pve9")).rejects.toMatchObject({ code: "E_USAGE" });
-    expect(setLink(plan, "pve1", "pve1", { rttMs: 1 })).rejects.toMatchObject({ code: "E_USAGE" });
+    await expect(cutPair(plan, "pve1", "pve9")).rejects.toMatchObject({ code: "E_USAGE" });
+    await expect(setLink(plan, "pve1", "pve1", { rttMs: 1 })).rejects.toMatchObject({ code: "E_USAGE" });
   });
 });
 

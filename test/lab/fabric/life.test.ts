@@ -56,7 +56,7 @@ describeLab("the life of a lab's networks", () => {
 
   test("networks that are there are not made again, and go on", async () => {
     await start(plan);
-    expect(createFabric(plan)).rejects.toMatchObject({ code: "E_LAB_EXISTS" });
+    await expect(createFabric(plan)).rejects.toMatchObject({ code: "E_LAB_EXISTS" });
     expect((await pingFrom(portOf(plan, "pve1").namespace, portOf(plan, "pve2").address, 3)).received).toBe(
       3,
     );
@@ -67,7 +67,7 @@ describeLab("the life of a lab's networks", () => {
     const [port] = plan.ports;
     if (!port) throw new Error("no port");
     const broken = { ...plan, ports: [...plan.ports, { ...port, vni: 99, mac: "not a mac" }] };
-    expect(createFabric(broken)).rejects.toMatchObject({ code: "E_COMMAND_FAILED" });
+    await expect(createFabric(broken)).rejects.toMatchObject({ code: "E_COMMAND_FAILED" });
     await createFabric(broken).catch(() => undefined);
     expect(await existingNamespaces(plan)).toEqual([]);
   });
@@ -75,7 +75,7 @@ describeLab("the life of a lab's networks", () => {
   test("without its relay a lab is silent and says so, and with a new one it is as the scenario asks", async () => {
     await start(plan);
     await stopRelay(plan);
-    expect(readLinks(plan)).rejects.toMatchObject({ code: "E_LAB_RELAY" });
+    await expect(readLinks(plan)).rejects.toMatchObject({ code: "E_LAB_RELAY" });
     const ping = () => pingFrom(portOf(plan, "pve1").namespace, portOf(plan, "pve2").address, 3);
     expect((await ping()).received).toBe(0);
     await startRelay(plan);

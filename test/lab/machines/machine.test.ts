@@ -108,7 +108,7 @@ describeLab("a machine", () => {
     await script(plan, pve2, "echo kept > /root/kept; systemctl is-active ssh");
     await shutdownHost(plan, pve2);
     expect(await isRunning(plan, pve2)).toBe(false);
-    expect(hostExec(plan, pve2, ["true"])).rejects.toMatchObject({ code: "E_LAB_HOST_OFF" });
+    await expect(hostExec(plan, pve2, ["true"])).rejects.toMatchObject({ code: "E_LAB_HOST_OFF" });
     expect((await bootHost(plan, pve2)).state).toBe("running");
     expect(await script(plan, pve2, "cat /root/kept")).toBe("kept\n");
     expect(await script(plan, pve2, "journalctl --sync; journalctl -b -1 -u ssh --no-pager")).toContain(

@@ -64,7 +64,7 @@ describe("the gate", () => {
       const failing = host.change({ what: "try", undo: "nothing" }, () =>
         Promise.reject(new Error("disk full")),
       );
-      expect(failing).rejects.toThrow("disk full");
+      await expect(failing).rejects.toThrow("disk full");
       await failing.catch(() => undefined);
       expect(await readFile(join(folder, "log"), "utf8")).toContain('"ok":false,"error":"Error: disk full"');
     }));
@@ -76,7 +76,7 @@ describe("the gate", () => {
       const change = host.change({ what: "edit /etc/hosts", undo: "" }, async () => {
         started = true;
       });
-      expect(change).rejects.toThrow("a dry run was about to change pve1: edit /etc/hosts");
+      await expect(change).rejects.toThrow("a dry run was about to change pve1: edit /etc/hosts");
       await change.catch(() => undefined);
       expect(started).toBe(false);
     }));
@@ -91,7 +91,7 @@ describe("the gate", () => {
         ["pvecm", "add", "100.64.0.1"],
         ["tailscale", "debug", "restun"],
       ] as const) {
-        expect(host.run(argv)).rejects.toThrow("was run as a read-only command");
+        await expect(host.run(argv)).rejects.toThrow("was run as a read-only command");
       }
       expect((await host.run(["uname", "-n"])).exitCode).toBe(0);
       expect(await host.list("/")).toEqual([]);

@@ -74,5 +74,5 @@ test("that a host catches up at boot is noted where it was seen, and kept where 
 });
 
 test("a name that no node has is refused", async () => {
-  expect(five().set(["pve9"])).rejects.toMatchObject({ code: "E_NO_SUCH_NODE" });
+  await expect(five().set(["pve9"])).rejects.toMatchObject({ code: "E_NO_SUCH_NODE" });
 });

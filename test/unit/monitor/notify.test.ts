@@ -55,10 +55,10 @@ describe("mail to root", () => {
 
   test("reports a rejection, and a missing mail server", async () => {
     const server = mailServer(true);
-    expect(mailToRoot("pve1", server.port).send(message)).rejects.toThrow("550 no such user");
+    await expect(mailToRoot("pve1", server.port).send(message)).rejects.toThrow("550 no such user");
     await Bun.sleep(100);
     server.stop();
-    expect(mailToRoot("pve1", 1).send(message)).rejects.toThrow("cannot connect to a mail server");
+    await expect(mailToRoot("pve1", 1).send(message)).rejects.toThrow("cannot connect to a mail server");
   });
 });
 

@@ -184,7 +184,7 @@ test("a read error is not mistaken for a host that is in no cluster", async () =
   try {
     expect(await readAnswers(folder)).toBeUndefined();
     await mkdir(join(folder, "now"));
-    expect(readAnswers(folder)).rejects.toThrow("EISDIR");
+    await expect(readAnswers(folder)).rejects.toThrow("EISDIR");
   } finally {
     await rm(folder, { recursive: true });
   }

@@ -15,7 +15,7 @@ const LATE = { exitCode: null, stderr: "it had not ended after 2 min", timedOut:
 test("a program of Proxmox that is late is called late, and not hard to understand", async () => {
   const { transport } = fakeHost({}, { "pvesh get": LATE });
   const asked = pveshGet(transport, z.array(z.string()), "/nodes");
-  expect(asked).rejects.toMatchObject({ code: "E_COMMAND_TIMEOUT" });
+  await expect(asked).rejects.toMatchObject({ code: "E_COMMAND_TIMEOUT" });
   expect(await asked.catch(reasonOf)).toMatch(/^pvesh get \/nodes timed out on pve1: .* overloaded/);
 });
 
@@ -27,8 +27,8 @@ test("a status that is late is no lost quorum, and a version that is late no oth
     },
     { "pvecm status": LATE, pveversion: LATE, "uname -n": "pve1\n" },
   );
-  expect(readMembership(transport)).rejects.toMatchObject({ code: "E_COMMAND_TIMEOUT" });
-  expect(readLocalNode(transport)).rejects.toMatchObject({ code: "E_COMMAND_TIMEOUT" });
+  await expect(readMembership(transport)).rejects.toMatchObject({ code: "E_COMMAND_TIMEOUT" });
+  await expect(readLocalNode(transport)).rejects.toMatchObject({ code: "E_COMMAND_TIMEOUT" });
 });
 
 test("no command of Proxmox has a time limit of its own", async () => {

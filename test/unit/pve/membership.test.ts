@@ -94,18 +94,18 @@ describe.each(RELEASES)("the place of a host with %s", (release) => {
     });
   });
 
-  test("where /etc/pve is not mounted nobody knows", () => {
-    expect(place("not-mounted")).rejects.toMatchObject({ code: "E_PVE_DOWN" });
+  test("where /etc/pve is not mounted nobody knows", async () => {
+    await expect(place("not-mounted")).rejects.toMatchObject({ code: "E_PVE_DOWN" });
   });
 
-  test("a node whose corosync.conf is missing for a moment is not taken for a standalone host", () => {
+  test("a node whose corosync.conf is missing for a moment is not taken for a standalone host", async () => {
     const restarting = { ...recordedHost(`${release}/three-members`), list: async () => [".members"] };
     const { text } = restarting;
     const early = {
       ...restarting,
       text: async (path: string) => (path.endsWith(".conf") ? undefined : text(path)),
     };
-    expect(readMembership(early)).rejects.toMatchObject({ code: "E_PVE_DOWN" });
+    await expect(readMembership(early)).rejects.toMatchObject({ code: "E_PVE_DOWN" });
   });
 
   test("a node list with anything but names and addresses is refused", async () => {
@@ -120,10 +120,10 @@ describe.each(RELEASES)("the place of a host with %s", (release) => {
     for (const lie of lies) {
       const lying = conf.replace(new RegExp(`${lie.split(" ")[0]} .*2$`, "m"), lie);
       expect(lying).toContain(lie);
-      expect(read(lying)).rejects.toThrow("cluster configuration of pve1 is not valid");
+      await expect(read(lying)).rejects.toThrow("cluster configuration of pve1 is not valid");
     }
     // Read in the moment of its replacement: four hosts took that for a cluster whose members are elsewhere.
-    expect(read("")).rejects.toThrow("cluster configuration of pve1 is not valid");
+    await expect(read("")).rejects.toThrow("cluster configuration of pve1 is not valid");
     expect(parseCorosyncConf(conf.slice(0, 200))).toBeUndefined();
   });
 });

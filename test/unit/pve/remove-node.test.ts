@@ -33,7 +33,7 @@ describe("removing a host from the node list", () => {
 
   test("in a larger cluster without quorum is refused: another part of it may be quorate", async () => {
     const { fake, host } = member(status("No", 1, 3));
-    expect(removeNode(host, pve3)).rejects.toMatchObject({ code: "E_DELNODE" });
+    await expect(removeNode(host, pve3)).rejects.toMatchObject({ code: "E_DELNODE" });
     await Bun.sleep(0);
     expect(fake.changes).toEqual([]);
   });
@@ -51,7 +51,9 @@ describe("removing a host from the node list", () => {
   test("is a change, which a dry run does not allow", async () => {
     const fake = fakeHost({}, {});
     const closed = openHost(fake.transport, closedGate, noJournal);
-    expect(removeNode(closed.other(fake.transport), pve3)).rejects.toMatchObject({ code: "E_INTERNAL" });
+    await expect(removeNode(closed.other(fake.transport), pve3)).rejects.toMatchObject({
+      code: "E_INTERNAL",
+    });
     await Bun.sleep(0);
     expect(fake.changes).toEqual([]);
   });

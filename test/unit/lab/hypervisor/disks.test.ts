@@ -81,8 +81,10 @@ test("a volume without a machine is copied, renamed, kept and freed without a wo
   expect(disks.has("a:vm-2-disk-0")).toBe(false);
 });
 
-test("a file stands for an image by its first line alone", () => {
+test("a file stands for an image by its first line alone", async () => {
   expect(imageIn(`${imageMark("debian")}DATA 2G\n\0\0`)).toBe("debian");
   expect(imageIn("QFI\xfb")).toBeUndefined();
-  expect(disks.import("nothing", "a:vm-1-disk-0")).rejects.toThrow('the lab has no disk image "nothing"');
+  await expect(disks.import("nothing", "a:vm-1-disk-0")).rejects.toThrow(
+    'the lab has no disk image "nothing"',
+  );
 });

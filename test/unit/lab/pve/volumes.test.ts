@@ -72,7 +72,9 @@ describe("volumes of a ZFS pool", () => {
     expect(volid).toBe("zfs:vm-100-disk-0");
     expect(before - (await avail("zfs"))).toBe(8 * GIB);
     const tooMuch = allocate(node, "zfs", { vmid: 101, size: 13 * GIB });
-    expect(tooMuch).rejects.toThrow("zfs error: cannot create 'rpool/data/vm-101-disk-0': out of space");
+    await expect(tooMuch).rejects.toThrow(
+      "zfs error: cannot create 'rpool/data/vm-101-disk-0': out of space",
+    );
     await freeVolume(node, volid);
     expect(await avail("zfs")).toBe(before);
   });
@@ -84,7 +86,7 @@ describe("volumes of a ZFS pool", () => {
     const clone = await cloneVolume(node, base, 110);
     expect(clone).toBe("zfs:base-900-disk-0/vm-110-disk-0");
     expect(await avail("zfs")).toBe(before);
-    expect(freeVolume(node, base)).rejects.toThrow("is still in use (use by 'vm-110-disk-0')");
+    await expect(freeVolume(node, base)).rejects.toThrow("is still in use (use by 'vm-110-disk-0')");
     await freeVolume(node, clone);
     await freeVolume(node, base);
   });
@@ -94,10 +96,10 @@ describe("volumes of a ZFS pool", () => {
     await snapshotVolume(node, volid, "a");
     await assertRollbackPossible(node, volid, "a");
     await snapshotVolume(node, volid, "b");
-    expect(assertRollbackPossible(node, volid, "a")).rejects.toThrow(
+    await expect(assertRollbackPossible(node, volid, "a")).rejects.toThrow(
       "can't rollback, 'a' is not most recent snapshot on 'zfs:vm-120-disk-0'",
     );
-    expect(assertRollbackPossible(node, volid, "c")).rejects.toThrow("snapshot 'c' does not exist");
+    await expect(assertRollbackPossible(node, volid, "c")).rejects.toThrow("snapshot 'c' does not exist");
     await deleteVolumeSnapshot(node, volid, "b");
     await assertRollbackPossible(node, volid, "a");
     await freeVolume(node, volid);
@@ -106,7 +108,7 @@ describe("volumes of a ZFS pool", () => {
   test("need room for a snapshot as large as their data", async () => {
     const volid = await allocate(node, "zfs", { vmid: 121, size: 12 * GIB });
     await fillVolume(node, volid, 10 * GIB);
-    expect(snapshotVolume(node, volid, "a")).rejects.toThrow(
+    await expect(snapshotVolume(node, volid, "a")).rejects.toThrow(
       "zfs error: cannot create snapshot 'rpool/data/vm-121-disk-0@a': out of space",
     );
     await freeVolume(node, volid);
@@ -119,11 +121,11 @@ describe("volumes of a thin pool", () => {
     expect(await avail("thin")).toBe(20 * GIB);
     await fillVolume(node, first, 12 * GIB);
     const second = await allocate(node, "thin", { vmid: 101, size: 100 * GIB });
-    expect(copyVolume(node, first, undefined, second)).rejects.toThrow(
+    await expect(copyVolume(node, first, undefined, second)).rejects.toThrow(
       /No space left on device\ncopy failed: /,
     );
     await fillVolume(node, second, 8 * GIB);
-    expect(allocate(node, "thin", { vmid: 102, size: GIB })).rejects.toThrow("reached threshold");
+    await expect(allocate(node, "thin", { vmid: 102, size: GIB })).rejects.toThrow("reached threshold");
     for (const volid of [first, second]) await freeVolume(node, volid);
   });
 
@@ -156,8 +158,8 @@ test("a plain volume group has neither bases nor linked clones nor snapshots", a
   expect(await hasFeature(node, "copy", volid)).toBe(true);
 });
 
-test("a volume keeps the name of its VM", () => {
-  expect(allocate(node, "zfs", { vmid: 100, size: GIB, name: "vm-101-disk-0" })).rejects.toThrow(
+test("a volume keeps the name of its VM", async () => {
+  await expect(allocate(node, "zfs", { vmid: 100, size: GIB, name: "vm-101-disk-0" })).rejects.toThrow(
     "illegal name 'vm-101-disk-0' - should be 'vm-100-*'",
   );
 });
@@ -166,6 +168,6 @@ test.each([
   ["nowhere", "storage 'nowhere' does not exist"],
   ["elsewhere", "storage 'elsewhere' is not available on node 'pve1'"],
   ["off", "storage 'off' is disabled"],
-])("the storage %s is refused", (name, text) => {
-  expect(mustFindStorage(node, name)).rejects.toThrow(text);
+])("the storage %s is refused", async (name, text) => {
+  await expect(mustFindStorage(node, name)).rejects.toThrow(text);
 });

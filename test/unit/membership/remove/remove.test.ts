@@ -12,8 +12,8 @@ import { silentProgress } from "../up/options.ts";
 const MINE = { yes: true, dryRun: true, acceptRisks: [], plane: undefined } as const;
 
 test("a name that no member has, this host's own, and a host that answers are refused", async () => {
-  expect(remove({ ...MINE, node: "pve9" }).result).rejects.toMatchObject({ code: "E_NO_SUCH_NODE" });
-  expect(remove({ ...MINE, node: "PVE1" }).result).rejects.toMatchObject({ code: "E_OWN_NODE" });
+  await expect(remove({ ...MINE, node: "pve9" }).result).rejects.toMatchObject({ code: "E_NO_SUCH_NODE" });
+  await expect(remove({ ...MINE, node: "PVE1" }).result).rejects.toMatchObject({ code: "E_OWN_NODE" });
   const alive = remove(
     { ...MINE, node: "pve2", acceptRisks: ["alone"] },
     { "ssh-keyscan": "100.64.0.2 ssh-ed25519 AAAA\n" },
@@ -26,7 +26,7 @@ test("a name that no member has, this host's own, and a host that answers are re
 });
 
 test("the last of two decides alone only where somebody accepts that", async () => {
-  expect(remove({ ...MINE, node: "pve2" }).result).rejects.toMatchObject({ code: "E_RISK" });
+  await expect(remove({ ...MINE, node: "pve2" }).result).rejects.toMatchObject({ code: "E_RISK" });
   const accepted = remove({ ...MINE, node: "pve2", acceptRisks: ["alone"] });
   expect(await accepted.result).toMatchObject({
     outcome: "dry run",

@@ -162,7 +162,7 @@ test("the rollback is not armed without a complete backup", async () => {
       return result;
     },
   };
-  expect(armGuard(damaging, spec)).rejects.toMatchObject({ code: "E_GUARD" });
+  await expect(armGuard(damaging, spec)).rejects.toMatchObject({ code: "E_GUARD" });
   await Bun.sleep(200);
   expect(await local.list("/var/lib/tailmox/guard")).toEqual([]);
   expect(await local.list("/var/lib/pve-cluster")).not.toContain(READY_DATABASE);
@@ -192,7 +192,7 @@ test("if /var is noexec, the rollback uses the installed binary, or the join doe
   await armGuard(noexec, { ...spec, program: ["/usr/bin/tailmox"] });
   expect(await local.text(unit)).toContain("ExecStart=/usr/bin/tailmox guard restore\n");
   const refused = armGuard(noexec, { ...spec, program: ["/root/tailmox"] });
-  expect(refused).rejects.toMatchObject({ code: "E_GUARD", likely: expect.stringContaining("noexec") });
+  await expect(refused).rejects.toMatchObject({ code: "E_GUARD", likely: expect.stringContaining("noexec") });
   await refused.catch(() => undefined);
   expect(await local.text(unit)).toBeUndefined();
   expect(await local.text(ARMED_FILE)).toBeUndefined();

@@ -95,7 +95,7 @@ describe("arming", () => {
   test("arms nothing if the database's backup is damaged", async () => {
     const damaged = { exitCode: 1, stderr: "the copy of the database is no good: *** in database main ***" };
     const fake = fakeHost(ALONE, { ...TOOLS, [COPY_DATABASE.join(" ")]: damaged });
-    expect(armGuard(fake.transport, SPEC, NOW)).rejects.toMatchObject({ code: "E_GUARD" });
+    await expect(armGuard(fake.transport, SPEC, NOW)).rejects.toMatchObject({ code: "E_GUARD" });
     await Bun.sleep(0);
     expect(await fake.transport.list(GUARD_DIR)).toEqual([]);
     expect(fake.changes.join("\n")).not.toContain("systemctl");

@@ -104,7 +104,7 @@ describe("dissolving a single-node cluster", () => {
     ["that is older than an hour", { "/var/lib/tailmox/created.json": created(Date.now() - 3_700_000) }],
   ])("refuses a cluster %s, and releases the lock", async (_, more) => {
     const fake = lone(more);
-    expect(step.do(open(fake), still)).rejects.toMatchObject({ code: "E_CLUSTER_CHANGED" });
+    await expect(step.do(open(fake), still)).rejects.toMatchObject({ code: "E_CLUSTER_CHANGED" });
     await Bun.sleep(20);
     expect(fake.changes.join("\n")).not.toContain("pmxcfs");
     expect(fake.changes).toContain("run systemctl stop tailmox-join-lock.service");

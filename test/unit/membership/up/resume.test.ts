@@ -64,12 +64,12 @@ describe("the rollback's report", () => {
 describe("while a rollback is armed", () => {
   test("a host that is not a quorate node is refused, and the error says when the rollback fires", async () => {
     const soon = fakeHost({ ...HALF, ...JOINING, [ARMED_FILE]: armedUntil("2999-01-01T00:00:00Z") }, BUSY);
-    expect(notesOf(soon)).rejects.toMatchObject({
+    await expect(notesOf(soon)).rejects.toMatchObject({
       code: "E_GUARD_ARMED",
       likely: expect.stringMatching(/at \d\d:/),
     });
     const booted = fakeHost({ ...HALF, ...JOINING, [ARMED_FILE]: armedUntil("2020-01-01T00:00:00Z") }, BUSY);
-    expect(notesOf(booted)).rejects.toMatchObject({
+    await expect(notesOf(booted)).rejects.toMatchObject({
       likely: expect.stringContaining("120 s after boot"),
     });
     await Bun.sleep(1);

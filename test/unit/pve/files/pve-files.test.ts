@@ -33,7 +33,7 @@ test("a node's own files are read byte for byte, and no other node's guests", as
       ["nodes/pve1/qemu-server/100.conf", "name: web\n"],
     ]),
   );
-  expect(readPve(host, "pve1", `${root}/nowhere`)).rejects.toMatchObject({ code: "E_COMMAND_FAILED" });
+  await expect(readPve(host, "pve1", `${root}/nowhere`)).rejects.toMatchObject({ code: "E_COMMAND_FAILED" });
 });
 
 test("files are made, replaced and taken back to the byte", async () => {

@@ -53,7 +53,7 @@ describe.each(RELEASES)("guests of %s", (release) => {
   test("a lock is reported, and a missing VM is an error", async () => {
     expect((await readVm(recordedHost(`${release}/locked`), "pve1", 105)).lock).toBe("backup");
     const missing = readPower(recordedHost(`${release}/refused`), "pve3", 999);
-    expect(missing).rejects.toMatchObject({
+    await expect(missing).rejects.toMatchObject({
       code: "E_COMMAND_FAILED",
       likely: expect.stringContaining("999.conf"),
     });

@@ -24,7 +24,7 @@ test("HA is armed again if the change fails, and the change's error is reported"
   const change = withHaDisarmed(host, quiet, async () => {
     throw new Error("no quorum");
   });
-  expect(change).rejects.toThrow("no quorum");
+  await expect(change).rejects.toThrow("no quorum");
   await change.catch(() => undefined);
   expect(told).toEqual(["disarm-ha freeze", "arm-ha"]);
 });
@@ -58,16 +58,16 @@ test("what an earlier run left disarmed is armed by the next one", async () => {
   expect(told).toEqual(["the change", "arm-ha"]);
 });
 
-test("a dry run arms and disarms nothing", () => {
+test("a dry run arms and disarms nothing", async () => {
   const { transport } = fakeHost(RESOURCES, { "ha-manager status": "quorum OK\nfencing armed\n" });
   const host = openHost(transport, closedGate, noJournal);
-  expect(withHaDisarmed(host, quiet, async () => undefined)).rejects.toThrow("dry run");
+  await expect(withHaDisarmed(host, quiet, async () => undefined)).rejects.toThrow("dry run");
 });
 
 test("a status that times out does not count as unused HA, and corosync is not changed", async () => {
   const { host, told } = member(RESOURCES, { exitCode: null, stderr: "", timedOut: true });
   const change = withHaDisarmed(host, quiet, async () => void told.push("the change"));
-  expect(change).rejects.toMatchObject({ code: "E_COMMAND_TIMEOUT" });
+  await expect(change).rejects.toMatchObject({ code: "E_COMMAND_TIMEOUT" });
   await change.catch(() => undefined);
   expect(told).toEqual([]);
 });
@@ -75,7 +75,7 @@ test("a status that times out does not count as unused HA, and corosync is not c
 test("HA that cannot be disarmed now keeps corosync from being changed, and is armed again", async () => {
   const { host, told } = member(RESOURCES, ARMED, { exitCode: 13, stderr: "cfs-lock 'domain-ha' error" });
   const change = withHaDisarmed(host, quiet, async () => void told.push("the change"));
-  expect(change).rejects.toMatchObject({ code: "E_HA_ARMED", likely: "cfs-lock 'domain-ha' error" });
+  await expect(change).rejects.toMatchObject({ code: "E_HA_ARMED", likely: "cfs-lock 'domain-ha' error" });
   await change.catch(() => undefined);
   expect(told).toEqual(["disarm-ha freeze", "arm-ha"]);
   expect(await host.text(NOTE)).toBeUndefined();
