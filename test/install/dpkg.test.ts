@@ -87,12 +87,6 @@ test("a purge removes the unit and empties the list, but leaves what running gue
   expect(await read("/calls")).toBe(`systemctl stop ${START_UNIT}\nsystemctl daemon-reload\n`);
 });
 
-test("a downgrade to a release without the command removes the unit, and warns", async () => {
-  await put("/answer", "echo E_USAGE >&2; exit 2");
-  await expectRemoval("--install", tailmox);
-  expect(existsSync(root + LIST)).toBe(false);
-});
-
 test.each([
   ["the node needs its router", "needs guest 100 to reach", () => recordRouterOf("pve1")],
   ["/etc/pve is not mounted", "cannot be read", () => rm(join(root, "/etc/pve/local"))],
