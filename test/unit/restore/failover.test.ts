@@ -105,6 +105,8 @@ test("the service finishes a killed failover from the same point", async () => {
     await sim.wait(200_000);
     await expectAt(sim, states.one, "pve1");
     expectKept(sim, states.now);
+    // A repeated switch would save the point as one more former state.
+    expect(records(sim).filter(({ reason }) => reason === "restore")).toHaveLength(1);
   });
   expect(kills).toBeGreaterThan(8);
 }, 300_000);
