@@ -72,7 +72,7 @@ async function make(plan: LabPlan, { step }: Progress): Promise<void> {
       const files = await filesFor(plan);
       await Promise.all(
         hosts.map(async (host) =>
-          prepareHost(plan, host, { files: [...files, ...(await storageFiles(host))] }),
+          prepareHost(plan, host, { files: [...files, ...(await storageFiles(plan, host))] }),
         ),
       );
     }),

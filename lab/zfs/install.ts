@@ -1,9 +1,10 @@
+import { availableParallelism } from "node:os";
 import { join } from "node:path";
 import { goBuild } from "../go-build.ts";
 import { imageForHost } from "../images/image.ts";
 import type { ImageFile } from "../images/recipe.ts";
 import { binDir } from "../paths.ts";
-import type { HostPlan } from "../plan.ts";
+import type { HostPlan, LabPlan } from "../plan.ts";
 import { ensureKernel, kernelDir } from "./kernel.ts";
 import { lvmFiles } from "./lvm.ts";
 
@@ -17,17 +18,26 @@ export async function ensureZfs(progress: (line: string) => void): Promise<void>
 }
 
 /** The files for the storage that a host's scenario asks for. Throws what `lvmFiles` throws. */
-export async function storageFiles(host: HostPlan): Promise<ImageFile[]> {
+export async function storageFiles(plan: LabPlan, host: HostPlan): Promise<ImageFile[]> {
   const lowers = await imageForHost(host);
   const { zfs, lvm, realZvols } = host;
   const mark = (name: string) => ({ path: join(ON_HOST, name), content: "" });
   return [
     ...lvmFiles(host, lowers.at(-1) ?? lowers[0], ON_HOST),
-    ...(zfs || lvm ? zfsFiles() : []),
+    ...(zfs || lvm ? [...zfsFiles(), coreDropIn(plan, host)] : []),
     ...(lvm && !zfs ? [mark("no-rpool")] : []),
     ...(realZvols ? [mark("real-zvols")] : []),
     ...(lvm || realZvols ? [volumesDropIn(host)] : []),
   ];
+}
+
+/**
+ * The kernel and its processes take turns for every system call and page fault, and waking another core for each turn
+ * costs more than most of those calls. The hosts get the cores in turn.
+ */
+function coreDropIn({ hosts }: LabPlan, host: HostPlan): ImageFile {
+  const core = hosts.filter(({ zfs, lvm }) => zfs || lvm).indexOf(host) % availableParallelism();
+  return { path: `${UNIT}.d/core.conf`, content: `[Service]\nCPUAffinity=${core}\n` };
 }
 
 function volumesDropIn({ namespace }: HostPlan): ImageFile {

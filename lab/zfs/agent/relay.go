@@ -80,7 +80,8 @@ func relayCommand(caller net.Conn, line string, buffer []byte) (byte, error) {
 
 func onlyReads(argv []string) bool {
 	return slices.Contains([]string{"lvs", "vgs", "pvs", "thin_dump", "thin_delta", "thin_ls"}, argv[0]) ||
-		len(argv) > 1 && slices.Contains([]string{"list", "get", "status", "info", "table"}, argv[1])
+		len(argv) > 1 && slices.Contains([]string{"list", "get", "status", "info", "table"}, argv[1]) ||
+		slices.Contains([]string{"reserve_metadata_snap", "release_metadata_snap"}, argv[len(argv)-1])
 }
 
 // Proxmox asks these every 10 s. Their answers are reused until another command may have changed them, or until the
