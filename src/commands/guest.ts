@@ -74,7 +74,7 @@ export const guestCommands: CommandGroup = {
     ),
   ],
   help: `Proxmox starts no guest on a node without quorum. These commands do, whatever
-the setting start-without-quorum says, by replacing three of Proxmox's
+the setting start-without-quorum says, by replacing four of Proxmox's
 functions in memory. /etc/pve stays read-only, so pending changes stay pending.
 More: tailmox help start-without-quorum
 

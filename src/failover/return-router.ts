@@ -1,6 +1,6 @@
 /**
- * Gives a router back to the node on which it was found running. That node has just lost the router's configuration, and
- * would not come back from a reboot without it, so its own tailmox-compare.service does this at once.
+ * Gives a router back to the node on which it was found running. That node has just lost the router's configuration, so
+ * its own tailmox-compare.service does this at once. src/start-guests/stranded-routers.ts covers a reboot before that.
  *
  * 1. The router's record gets `isReturning`, which keeps its failover records open.
  * 2. As after a split, a failover record is opened for the other instance, and the jobs are paused.
@@ -66,11 +66,11 @@ async function returnRouter(cluster: Cluster, router: RouterRecord): Promise<str
   const { guest: id, isReturning } = router;
   const runs = (await readGuestProcesses(here)).some((one) => one.id === id);
   const isBack = (await cluster.config()).homes.get(id) === here.name;
-  // The owner's consent ends with the failover, and until then a slow start may still produce a process.
+  // The owner's consent ends with the failover, and until then a slow start or a boot may still produce a process.
   const isFailedOver = (await readOpenFailovers(cluster.here, id)).some(
     ({ fromNode }) => fromNode === here.name,
   );
-  if (isFailedOver && !isReturning && (isBack || !runs)) return "its failover has not ended yet";
+  if (isFailedOver && (isBack ? !isReturning : !runs)) return "its failover has not ended yet";
   if (isBack && isReturning) await finish(cluster, router);
   else if (!isBack && runs && (isFailedOver || isReturning)) {
     const obstacle = await findObstacle(cluster, router);

@@ -6,6 +6,8 @@
  *    only a start with quorum applies pending changes and is sure of the guest's node.
  * 3. As soon as there is quorum, Proxmox's `pve-guests` takes over. It leaves running guests alone.
  * 4. `pve-guests` gives up if quorum is lost again, so this watches until it has ended, and starts what it has left.
+ * 5. A router that was failed over starts after all if the node gets no internet without it
+ *    (src/start-guests/stranded-routers.ts).
  *
  * A node that has quorum without that contact waits for it too, and holds `pve-guests` back meanwhile. If it lacks
  * internet, this starts the guests that it needs for its connection, whether they are covered or not.
@@ -25,19 +27,21 @@ import { unix } from "../host/unix-text.ts";
 import { isSet, startupOf } from "../pve/guests/config.ts";
 import { byBootOrder, type GuestSetup } from "../pve/guests/guest.ts";
 import { order } from "../pve/guests/guests.ts";
-import { readGuestProcesses } from "../pve/guests/processes.ts";
 import { lacksQuorum, listRunning, readMembers } from "../pve/membership.ts";
 import { isCovered } from "../quorum/no-quorum/coverage.ts";
 import { allowGuests, whyModuleUnfit, withModule } from "../quorum/no-quorum/module.ts";
 import { hasCurrentFiles } from "../quorum/splits/current-files.ts";
 import {
   QUORUM_WAIT_MS,
+  ROUTER_PATIENCE_MS,
   readPreparations,
   readProxmoxStart,
   readUrgent,
+  runningAmong,
 } from "../start-guests/boot-order.ts";
 import { unfitError } from "../start-guests/fit.ts";
 import { awaitInternet, readInternetWait } from "../start-guests/internet.ts";
+import { startStrandedRouters } from "../start-guests/stranded-routers.ts";
 import { askNodes, type NodeView, type Witnesses, watchNodes, whyNotNow } from "../start-guests/witnesses.ts";
 import { GUESTS_UNIT } from "../state/records/no-quorum.ts";
 import { START_WITHOUT_QUORUM } from "../state/settings/keys.ts";
@@ -45,9 +49,7 @@ import { readSettings } from "../state/settings/settings.ts";
 
 /** Time enough for a node on the same LAN to answer. */
 const ASK_MS = 5_000;
-/** Nothing shows whether a unit is waiting for the router, so the router waits no longer than this for it. */
-const ROUTER_PATIENCE_MS = 90_000;
-/** The same for the other guests, and a unit that may be waiting for quorum. */
+/** The guests other than a router wait no longer than this for a unit that may be waiting for quorum. */
 const CLUSTER_PATIENCE_MS = 300_000;
 /** Without quorum, the attempts go on, because nobody else may be able to reach the node. */
 const ATTEMPTS_WITH_QUORUM = 5;
@@ -71,6 +73,8 @@ interface Boot {
   readonly beganMs: number;
   /** In start order. A guest leaves it once it has run, so one that the owner has shut down since stays off. */
   readonly turns: Set<Turn>;
+  /** The guests whose turn has ended with a refusal. */
+  readonly withheld: Set<string>;
   /** The lines that the journal has already. */
   readonly said: Set<string>;
   /** The wait for contact with the other nodes. */
@@ -96,12 +100,14 @@ export async function startAtBoot(cluster: Cluster): Promise<void> {
     cluster,
     beganMs,
     turns: new Set(),
+    withheld: new Set(),
     said: new Set(),
     contact: "awaited",
     waitingSinceMs: beganMs,
     checkedUntilMs: 0,
   };
   const contact = awaitContact(boot);
+  const routers = startStrandedRouters(cluster, boot.withheld);
   let failures = 0;
   try {
     while (!boot.isListed || boot.turns.size > 0) {
@@ -115,7 +121,7 @@ export async function startAtBoot(cluster: Cluster): Promise<void> {
     await releaseProxmox(boot);
   } finally {
     boot.witnesses?.close();
-    await contact;
+    await Promise.all([contact, routers]);
   }
 }
 
@@ -268,8 +274,10 @@ async function startOne(boot: Boot, turn: Turn, views: Iterable<NodeView>, isPla
   // /etc/pve also catches up with nodes that are too few for quorum.
   const [guest] = await (isPlain ? readOnBoot : readCovered)(cluster, [id]);
   const why = guest ? await whyNotNow(here, guest, views) : "its configuration has changed or moved";
-  if (!guest || why)
+  if (!guest || why) {
+    boot.withheld.add(id);
     return console.error(`${title} is not started without ${isPlain ? "contact" : "quorum"}, because ${why}`);
+  }
   await because(
     isPlain
       ? `it has "Start at boot", and ${here.name} needs it to reach the other nodes`
@@ -291,11 +299,10 @@ async function pause(boot: Boot, ms: number): Promise<void> {
   }
 }
 
-/** The cheap list is confirmed, because a failed start can leave its PID file. A start of its own may still fail. */
+/** It passes over the starts of this service, which may still fail. */
 async function dropRunning({ cluster: { here }, turns }: Boot): Promise<void> {
-  const listed = await listRunning(here);
-  if (![...turns].some(({ guest, isStarting }) => !isStarting && listed.includes(guest.id))) return;
-  const running = (await readGuestProcesses(here)).map(({ id }) => id);
+  const waiting = [...turns].flatMap(({ guest, isStarting }) => (isStarting ? [] : guest.id));
+  const running = await runningAmong(here, waiting);
   for (const turn of turns) if (!turn.isStarting && running.includes(turn.guest.id)) turns.delete(turn);
 }
 

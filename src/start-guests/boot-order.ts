@@ -11,6 +11,8 @@ import { usableState } from "../host/state-file.ts";
 import { unix } from "../host/unix-text.ts";
 import { startupOf } from "../pve/guests/config.ts";
 import type { GuestSetup } from "../pve/guests/guest.ts";
+import { readGuestProcesses } from "../pve/guests/processes.ts";
+import { listRunning } from "../pve/membership.ts";
 import { jobsOf } from "../pve/replication/jobs.ts";
 import { BACKUP_COPIES_STATE } from "../state/records/backup-copies.ts";
 import { GUESTS_UNIT, readNeeded, START_UNIT } from "../state/records/no-quorum.ts";
@@ -95,6 +97,8 @@ async function readUnits(here: Reader, names: readonly string[]): Promise<Unit[]
 }
 
 export const QUORUM_WAIT_MS = 45_000;
+/** Nothing shows whether a unit is waiting for the router, so the router waits no longer than this for it. */
+export const ROUTER_PATIENCE_MS = 90_000;
 
 /**
  * The guests that start without waiting: those that the node needs for its connection, and those that the start order
@@ -114,4 +118,10 @@ export async function readUrgent(
     (guest) =>
       needed.includes(guest.id) || (startupOf(guest).order < startupOf(last).order && !copied.has(guest.id)),
   );
+}
+
+/** The cheap list is confirmed, because a failed start can leave its PID file. */
+export async function runningAmong(here: Reader, ids: readonly string[]): Promise<string[]> {
+  if (ids.length === 0 || !(await listRunning(here)).some((id) => ids.includes(id))) return [];
+  return (await readGuestProcesses(here)).flatMap(({ id }) => (ids.includes(id) ? id : []));
 }

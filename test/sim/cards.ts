@@ -24,9 +24,9 @@ export function addCard(node: SimNode, id: string, address: string): void {
 }
 
 /** The ports that a guest would get on `node` from its present configuration. Throws `Exit` if it cannot start there. */
-export function portsFor(node: SimNode, id: string): Port[] {
+export function portsFor(node: SimNode, id: string, text?: string): Port[] {
   const { path = "" } = node.db.guests.get(id) ?? {};
-  return [...parseGuestConfig(node.read(path) ?? "").settings].flatMap(([key, value]) => {
+  return [...parseGuestConfig(text ?? node.read(path) ?? "").settings].flatMap(([key, value]) => {
     const number = /^net(\d+)$/.exec(key)?.[1];
     const [bridge, tag] = ["bridge", "tag"].map((name) => propertiesOf(value).get(name));
     if (number === undefined || bridge === undefined) return [];

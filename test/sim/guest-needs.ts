@@ -27,9 +27,9 @@ function refuse(message: string): never {
   throw new Exit(message, 255);
 }
 
-function configIn(db: Database, id: string): { config: GuestConfig; isContainer: boolean } {
+function configIn(db: Database, id: string, text?: string): { config: GuestConfig; isContainer: boolean } {
   const path = db.guests.get(id)?.path ?? "";
-  return { config: parseGuestConfig(db.files.get(path) ?? ""), isContainer: path.includes("/lxc/") };
+  return { config: parseGuestConfig(text ?? db.files.get(path) ?? ""), isContainer: path.includes("/lxc/") };
 }
 
 const ownerOf = (volid: string) => /(?:vm|subvol|base|basevol)-(\d+)-[^/]*$/.exec(volid)?.[1];
@@ -49,8 +49,8 @@ export function isoPathOf(node: SimNode, { storageId = "", volid }: GuestVolume)
 }
 
 /** Checks all but the existence of the volumes. A missing USB device does not stop a VM, and mappings are not simulated. */
-export function assertStartable(node: SimNode, id: string): void {
-  const { config, isContainer } = configIn(node.db, id);
+export function assertStartable(node: SimNode, id: string, text?: string): void {
+  const { config, isContainer } = configIn(node.db, id, text);
   const settings = nextSettings(config);
   for (const volume of volumesOf({ settings }).filter(({ role }) => role !== "unused")) {
     const { volid, storageId } = volume;

@@ -53,7 +53,7 @@ export function strayRouterAdvice(
       ? `Save its configuration, for example from a backup, as ${configPath(process, node)}`
       : `To keep that instance, and save the other one: tailmox failback ${node} ${id}`;
   return {
-    why: `It is the router of ${node}, which cannot start it again without its configuration, and would stay cut off.`,
+    why: `It is the router of ${node}, which lacks its configuration, and stays cut off if it cannot start it again.`,
     fix: `do not stop it, and do not reboot ${node}. ${way}`,
   };
 }

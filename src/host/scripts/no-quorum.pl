@@ -1,14 +1,16 @@
 # Written by tailmox. See: tailmox help start-without-quorum
 #
 # This module is loaded into single runs of Proxmox's unchanged programs. If the node has no quorum when such a run begins,
-# it lets that process start and stop the listed guests without a write to /etc/pve. Otherwise it does nothing. Run as a
-# program, it prints "ok", or why it does not fit the installed Proxmox. See docs/dev/facts/no-quorum.md.
+# it lets that process start and stop the listed guests without a write to /etc/pve. With quorum, it acts only
+# while tailmox starts a router from a stand-in for its configuration. Run as a program, it prints "ok", or why it does not
+# fit the installed Proxmox. See docs/dev/facts/no-quorum.md.
 package TailmoxNoQuorum;
 use strict;
 use warnings;
 
 # The tests run this against a directory of their own.
 my $root = $ENV{TAILMOX_ROOT} // '';
+my $dir = "$root/run/tailmox-no-quorum";
 my @functions = qw(PVE::Cluster::check_cfs_quorum PVE::AbstractConfig::load_config PVE::AbstractConfig::write_config);
 
 sub text {
@@ -19,14 +21,33 @@ sub text {
 
 sub missing { grep { !defined &$_ } @functions }
 
+# Maps VMIDs to the configurations that stand in for those which /etc/pve does not have on this node.
+sub stand_ins {
+    opendir(my $files, $dir) or return ();
+    my @ids = grep { !-e "$root/etc/pve/qemu-server/$_.conf" && !-e "$root/etc/pve/lxc/$_.conf" }
+        map { /^(\d+)\.conf$/ } readdir $files;
+    # The match untaints the text for pct.
+    return map { text("$dir/$_.conf") =~ /(.+)/s ? ($_ => "$1") : () } @ids;
+}
+
+sub parse {
+    my ($class, $id, $text) = @_;
+    return PVE::LXC::Config::parse_pct_config("/lxc/$id.conf", $text) if $class->isa('PVE::LXC::Config');
+    return PVE::QemuServer::parse_vm_config("/qemu-server/$id.conf", $text);
+}
+
 sub patch {
-    my ($is_chosen, $may_start) = @_;
+    my ($is_chosen, $may_start, %stand_ins) = @_;
     my ($check, $load, $write) = map { \&$_ } @functions;
     no warnings qw(once redefine);
     # A caller that merely asks still gets the truth.
     *PVE::Cluster::check_cfs_quorum = sub { $_[0] ? $check->(@_) : 1 } if $may_start;
+    # A start also tests whether the configuration's file exists.
+    my $locate = PVE::AbstractConfig->can('config_file');
+    *PVE::AbstractConfig::config_file = sub { $stand_ins{ $_[1] } ? "$dir/$_[1].conf" : $locate->(@_) }
+        if $locate && %stand_ins;
     *PVE::AbstractConfig::load_config = sub {
-        my $config = $load->(@_);
+        my $config = $stand_ins{ $_[1] } ? parse($_[0], $_[1], $stand_ins{ $_[1] }) : $load->(@_);
         return $config if !$is_chosen->($_[1]);
         my $lock = $config->{lock} // '';
         # Resuming deletes the saved memory before it writes the configuration.
@@ -54,11 +75,13 @@ sub is_backing_up {
 
 # By now the program has loaded Proxmox's modules, but has not read its arguments.
 INIT {
-    if ($INC{'TailmoxNoQuorum.pm'} && !missing() && !PVE::Cluster::check_cfs_quorum(1)) {
-        my %chosen = map { $_ => 1 } split ' ', text("$root/run/tailmox-no-quorum/guests");
+    if ($INC{'TailmoxNoQuorum.pm'} && !missing()) {
+        my %stand_ins = stand_ins();
+        my @listed = PVE::Cluster::check_cfs_quorum(1) ? () : split ' ', text("$dir/guests");
+        my %chosen = map { $_ => 1 } @listed, keys %stand_ins;
         # A hookscript inherits the module, and must not get past the quorum with any other command or guest.
         my ($guest) = $0 =~ /prestart-hook$/ ? $ENV{LXC_NAME} // $ARGV[0] : "@ARGV" =~ /^(?:start|cleanup) (\d+)/;
-        patch(sub { $chosen{ $_[0] } }, $chosen{ $guest // '' });
+        patch(sub { $chosen{ $_[0] } }, $chosen{ $guest // '' }, %stand_ins) if %chosen;
     }
 }
 
@@ -84,10 +107,10 @@ sub check {
 
     my $id = 999999999;
     my %configs = (
-        'PVE::QemuConfig' => PVE::QemuServer::parse_vm_config(
-            "/qemu-server/$id.conf", "name: shown\nlock: backup\n\n[PENDING]\nname: hidden\n\n[special:cloudinit]\nname: hidden\n"),
-        'PVE::LXC::Config' => PVE::LXC::Config::parse_pct_config(
-            "/lxc/$id.conf", "hostname: shown\nlock: backup\n\n[pve:pending]\nhostname: hidden\n"),
+        'PVE::QemuConfig' => parse(
+            'PVE::QemuConfig', $id, "name: shown\nlock: backup\n\n[PENDING]\nname: hidden\n\n[special:cloudinit]\nname: hidden\n"),
+        'PVE::LXC::Config' => parse(
+            'PVE::LXC::Config', $id, "hostname: shown\nlock: backup\n\n[pve:pending]\nhostname: hidden\n"),
     );
     # Whatever Proxmox's code has become, it cannot write to /etc/pve as this user.
     local $> = $> || 65534;

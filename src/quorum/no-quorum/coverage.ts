@@ -78,7 +78,7 @@ export function whyLocked({ settings }: Pick<GuestSetup, "settings">): string | 
 
 /** What module.ts does to Proxmox, for wherever the owner chooses the setting. */
 export const PATCHES_PROXMOX =
-  "To start guests without quorum, tailmox replaces three of Proxmox's functions in memory. Proxmox's code on disk stays unchanged.";
+  "To start guests without quorum, tailmox replaces four of Proxmox's functions in memory. Proxmox's code on disk stays unchanged.";
 
 /** The price of the setting, for every plan that switches it on. */
 export const MAY_RUN_TWICE =

@@ -75,6 +75,24 @@ export async function allowGuests(
   });
 }
 
+/** While `start` runs, the module gives this configuration to a guest that /etc/pve does not have on this node. */
+export async function withStandIn(
+  node: Host,
+  { id }: GuestId,
+  config: string,
+  start: () => Promise<unknown>,
+): Promise<void> {
+  const path = `${MODULE_DIR}/${id}.conf`;
+  await node.change({ what: `write ${path}`, undo: `rm ${path}` }, (writer) =>
+    writer.write(path, config, 0o600),
+  );
+  try {
+    await start();
+  } finally {
+    await node.change({ what: `remove ${path}`, undo: "nothing" }, (writer) => writer.remove(path));
+  }
+}
+
 /** For a node with quorum that holds `pve-guests` back, while the owner may start guests by hand. */
 export function stopGuestsAtShutdown(node: Host): Promise<void> {
   const change = { what: `start ${STOP_UNIT}`, undo: `systemctl stop ${STOP_UNIT}` };

@@ -12,7 +12,7 @@ export const GUEST_FILES: readonly Installed[] = [
   {
     names: ["/run/tailmox-no-quorum", "/run/systemd/system/UNIT.d/tailmox.conf"],
     purpose:
-      "The Perl module that starts guests without quorum, its list of guests, and the drop-ins that load it into `qmeventd` and those containers",
+      "The Perl module that starts guests without quorum, its list of guests, the configuration of a failed-over router while that starts, and the drop-ins that load it into `qmeventd` and those containers",
     createdBy: "The setting `start-without-quorum`, and `guest` without quorum",
     removedBy: "Only a reboot, because running guests need the module",
   },

@@ -1,3 +1,4 @@
+import { MODULE_DIR } from "../../../src/quorum/no-quorum/module.ts";
 import { START_TAG, START_UNIT, WAIT_TAG } from "../../../src/state/records/no-quorum.ts";
 import { isManaged } from "../programs/guests.ts";
 import { fitsModule } from "../programs/no-quorum.ts";
@@ -48,7 +49,7 @@ const bootRecord = () => ({
  * 2. A router runs within a minute, and any other covered guest after the wait for contact, plus the start delays and the
  *    time that slow starts take.
  * 3. No guest starts that HA manages, that has shared storage or a lock, that was not chosen, or that a reachable node
- *    knows to have moved.
+ *    knows to have moved. A router that has moved may start if its site has none, and cannot reach the guest's node.
  * 4. Only a failover excuses a second instance, and only until the sites meet (instances.ts).
  * 5. In the end, every site has its router.
  */
@@ -111,7 +112,19 @@ export class BootInvariants {
     const { askedFor, movedSinceMs, started, off } = node.remember(bootRecord);
     const isKnown = this.sim.clock.monotonic() - (movedSinceMs.get(id) ?? Infinity) > NEWS_MS;
     const isRouter = this.sim.routers.get(node.site.id)?.guest === id;
-    const why = whyWaits(node, id, askedFor.has(id)) ?? (isKnown ? "waits: known to have moved" : undefined);
+    const isStranded =
+      isRouter &&
+      !this.sim.hasRouter(node.site.id) &&
+      !this.sim.nodes.some(
+        (other) =>
+          other !== node &&
+          other.isMounted &&
+          node.reaches(other) &&
+          other.db.guests.get(id)?.node === other.name,
+      );
+    const why =
+      whyWaits(node, id, askedFor.has(id)) ??
+      (isKnown && !isStranded ? "waits: known to have moved" : undefined);
     if (why) this.violation ??= `guest ${id} has started on ${node.name}, although it ${why}`;
     started.add(id);
     off.delete(id);
@@ -170,8 +183,10 @@ function contentOf({ db }: SimNode): string {
 }
 
 /** Without its snapshots. */
-function configOf({ db }: SimNode, id: string): string {
-  return db.files.get(db.guests.get(id)?.path ?? "")?.split("\n[")[0] ?? "";
+function configOf(node: SimNode, id: string): string {
+  const { db } = node;
+  const text = node.read(`${MODULE_DIR}/${id}.conf`) ?? db.files.get(db.guests.get(id)?.path ?? "");
+  return text?.split("\n[")[0] ?? "";
 }
 
 function whyWaits(node: SimNode, id: string, isAskedFor = false): BootCase | undefined {

@@ -53,13 +53,9 @@ export function setOption(node: SimNode, id: string, key: string, value: string 
 }
 
 /** The disks that a guest would open on this node. Its system disk comes first, wherever the configuration names it. */
-export function disksOn(node: SimNode, id: string): Volume[] {
+export function disksOn(node: SimNode, id: string, text = configOn(node, id).text): Volume[] {
   const rank = ([line]: RegExpExecArray) => Number(!/^(?:scsi0|rootfs):/.test(line));
-  return [
-    ...configOn(node, id)
-      .text.replace(/\n\[.*/s, "")
-      .matchAll(/^(?!unused)\w+: ([\w.-]+:[\w./-]+)/gm),
-  ]
+  return [...text.replace(/\n\[.*/s, "").matchAll(/^(?!unused)\w+: ([\w.-]+:[\w./-]+)/gm)]
     .filter(([, volid = ""]) => isSimulated(node, volid))
     .sort((a, b) => rank(a) - rank(b))
     .map(([, volid = ""]) => {
@@ -121,17 +117,17 @@ export const pausedGuests = () => new Set<string>();
 const startingGuests = () => new Set<string>();
 
 /** What a start does once it has passed the checks of the lock and the quorum. The result creates the process. */
-export function beginStart(node: SimNode, id: string): () => void {
+export function beginStart(node: SimNode, id: string, text = configOn(node, id).text): () => void {
   if (node.remember(startingGuests).has(id)) throw new Exit("can't lock file - got timeout", 255);
   if (node.running.has(id)) throw new Exit(`VM ${id} already running`, 255);
-  const hook = /^hookscript: local:(.*)/m.exec(configOn(node, id).text)?.[1];
+  const hook = /^hookscript: local:(.*)/m.exec(text)?.[1];
   if (hook && node.read(`/var/lib/vz/${hook}`) === undefined)
     throw new Exit(`hookscript error for ${id} on pre-start: script 'local:${hook}' does not exist`, 255);
   if (hook && node.read(`/var/lib/vz/${hook}`) === "exit 1")
     throw new Exit(`hookscript error for ${id} on pre-start: command failed: exit code 1`, 255);
-  assertStartable(node, id);
-  node.plugged.set(id, portsFor(node, id));
-  const disks = disksOn(node, id);
+  assertStartable(node, id, text);
+  node.plugged.set(id, portsFor(node, id, text));
+  const disks = disksOn(node, id, text);
   for (const { lv } of disks) {
     if (lv?.isReadOnly) throw new Exit("start failed: The device is not writable: Permission denied", 255);
     if (lv) lv.isActive = true;

@@ -42,18 +42,21 @@ async function withModule({ world, node, sleep, exec }: Call, argv: readonly str
   if (!node.files.has(`${MODULE_DIR}/TailmoxNoQuorum.pm`))
     throw new Exit("Can't locate TailmoxNoQuorum.pm in @INC", 2);
   const isListed = node.read(`${MODULE_DIR}/guests`)?.split("\n").includes(id);
-  if (node.isQuorate || !node.isMounted || !isListed || !fitsModule(node)) return exec(argv);
+  const standIn =
+    node.db.guests.get(id)?.node === node.name ? undefined : node.read(`${MODULE_DIR}/${id}.conf`);
+  const isChosen = standIn !== undefined || (isListed && !node.isQuorate);
+  if (!node.isMounted || !isChosen || !fitsModule(node)) return exec(argv);
   await sleep(1_000);
-  const text = configOn(node, id).text.replace(/\n\[.*/s, "");
+  const text = (standIn ?? configOn(node, id).text).replace(/\n\[.*/s, "");
   if (verb === "start" && /^(?:vmstate:|lock: suspended)/m.test(text))
     throw new Exit("a hibernated VM cannot start without quorum", 255);
   const lock = /^lock: (?!backup)(\S+)/m.exec(text)?.[1];
   if (lock) throw new Exit(`VM is locked (${lock})`, 255);
   if (verb === "start") {
     const hasDropIn = node.files.has(`${RUNTIME_UNITS}/pve-container@${id}.service.d/tailmox.conf`);
-    if (tool === "pct" && !hasDropIn && !node.isQuorate)
+    if (tool === "pct" && !hasDropIn && (standIn !== undefined || !node.isQuorate))
       throw new Exit(`startup for container '${id}' failed`, 255);
-    const finish = beginStart(node, id);
+    const finish = beginStart(node, id, standIn);
     world.log.push(`${node.name}: (guest ${id} starts without quorum)`);
     world.onStartWithoutQuorum?.(node, id);
     // Proxmox's worker outlives a caller that is killed.

@@ -1,6 +1,7 @@
 import { expect, test } from "bun:test";
 import { OWNED } from "../../../src/failover/instances.ts";
 import { comparePass } from "../../../src/failover/unreplicated/holds.ts";
+import { MODULE_DIR } from "../../../src/quorum/no-quorum/module.ts";
 import { ADJUSTMENTS_FILE } from "../../../src/state/records/adjustments.ts";
 import { COMPARE_UNIT } from "../../../src/state/records/hold-units.ts";
 import { NEEDED_STATE } from "../../../src/state/records/no-quorum.ts";
@@ -254,4 +255,34 @@ test("a return that is killed is finished by the next pass", async () => {
     expect(sim.node("pve1").read(ADJUSTMENTS_FILE)).toBeUndefined();
   });
   expect(kills).toBeGreaterThan(2);
+});
+
+/** The sites meet, and pve1 loses power when it has given up the router's configuration, but not taken it back. */
+async function rebootWhileMeeting(sim: Simulator): Promise<void> {
+  const repair = failing(sim, /^pve1: list-guest-processes/);
+  await meet(sim, 5_000);
+  expect(sim.node("pve1").read(CONFIG)).toBeUndefined();
+  sim.node("pve1").sync();
+  await sim.crash("pve1");
+  repair();
+  await sim.boot("pve1");
+}
+
+it("a router starts at home without its configuration, and returns, if its node reboots as the sites meet", async (sim) => {
+  const config = await withRouter(sim);
+  const writes = await runTwice(sim);
+  await rebootWhileMeeting(sim);
+  await sim.wait(180_000);
+  await expectReturned(sim, config, writes);
+  expect(sim.node("pve1").read(`${MODULE_DIR}/100.conf`)).toBeUndefined();
+});
+
+it("the failover stands after such a reboot if the site has another router by then", async (sim) => {
+  await withRouter(sim);
+  await runTwice(sim);
+  await rebootWhileMeeting(sim);
+  sim.routers.clear();
+  await meet(sim, 180_000);
+  expect(sim.logged(/starts without quorum/)).toEqual([]);
+  expect(sim.runningOn("100")).toEqual(["pve2"]);
 });

@@ -185,3 +185,36 @@ test("the mock's qm gets its answers from the module, and not from the presence 
   expect(host.perl(start, { PERL5OPT: "-Mstrict" })).toStartWith(`${NO_QUORUM}#A note\nlock: backup\n`);
   expect(host.read(VM)).toBe("name: new\n");
 });
+
+describe("a stand-in for a configuration", () => {
+  const STAND_IN = { ...FILES, [`${MODULE_DIR}/300.conf`]: CONFIG };
+  const printFile = (id: number) => `print ' ', PVE::QemuConfig->config_file(${id});`;
+
+  test.each([false, true])("lets its guest start, and is never written (quorum: %p)", (hasQuorum) => {
+    using host = new PerlHost(STAND_IN);
+    host.edit(`${PVE}/AbstractConfig.pm`, "\n1;", 'sub config_file { "/etc/pve/$_[1].conf" } 1;');
+    if (hasQuorum) host.gainQuorum();
+    const code = REQUIRE_QUORUM + printValues(300) + printFile(300) + printFile(1000) + store(300);
+    expect(inQm(host, "start 300", code)).toBe(
+      `passed${REDUCED} ${MODULE_DIR}/300.conf /etc/pve/1000.conf${NO_WRITE.replace("100", "300")}`,
+    );
+  });
+
+  test("changes nothing for the other guests of a node with quorum", () => {
+    using host = new PerlHost(STAND_IN);
+    host.gainQuorum();
+    expect(inQm(host, "start 100", printValues() + store())).toBe(ALL_VALUES);
+  });
+
+  test("is ignored once the node has the guest again", () => {
+    using host = new PerlHost({ ...FILES, [`${MODULE_DIR}/100.conf`]: "name: outdated\n" });
+    expect(inQm(host, "start 100", printValues())).toBe(REDUCED);
+  });
+
+  test("is not tainted in pct", () => {
+    using host = new PerlHost({ ...FILES, [`${MODULE_DIR}/300.conf`]: "hostname: router\n" });
+    const code = `use PVE::LXC; use PVE::LXC::Config; use Scalar::Util 'tainted';
+      *PVE::LXC::Config::parse_pct_config = sub { print $_[1], tainted($_[1]); {} }; PVE::LXC::Config->load_config(300);`;
+    expect(host.perl(["-T", `-I${MODULE_DIR}`, "-MTailmoxNoQuorum", "-e", code])).toBe("hostname: router\n0");
+  });
+});

@@ -367,6 +367,12 @@ const FOUND: Record<string, History> = {
     await historyOf(41320),
   "a failover goes back to its point although a node with a faster clock has restored that point before":
     await historyOf(2004035),
+  "a failed-over router starts on a node that has lost its configuration just before a reboot":
+    await historyOf(41307),
+  "a failed-over router starts although another node of its site knows of the failover": {
+    ...(await historyOf(43008)),
+    storage: "thin",
+  },
 };
 
 test.each(Object.entries(FOUND))("%s", async (_, history) => {
