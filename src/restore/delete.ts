@@ -2,7 +2,7 @@
 
 import type { Cluster } from "../cluster/cluster.ts";
 import { UserError } from "../errors.ts";
-import { planDeletion } from "../failover/unreplicated/deletion.ts";
+import { assertNotAwaited, planDeletion } from "../failover/unreplicated/deletion.ts";
 import { counted, size } from "../format.ts";
 import type { Host } from "../host/host.ts";
 import { quote } from "../host/ssh.ts";
@@ -10,6 +10,7 @@ import type { Plan, Step } from "../host/step.ts";
 import { type GuestSetup, readSetup } from "../pve/guests/guest.ts";
 import { deleteSnapshot } from "../pve/guests/snapshot-tasks.ts";
 import { type FailoverRecord, isWholeDisk, nameOf, oldDisksOf } from "../state/records/failovers.ts";
+import type { DataSwitch } from "../state/records/switches.ts";
 import { refusal } from "../storage/driver.ts";
 import { hasIndependentSnapshots, removalOf } from "../storage/names.ts";
 import { isSaved } from "../storage-tools/volume-names.ts";
@@ -110,6 +111,7 @@ async function planSnapshot(
 ): Promise<Omit<Plan, "title">> {
   const { guest: id, snapshot = "", section } = point;
   const guest = await readOwner(cluster, id, { guests, nodes });
+  await assertNotAwaited(cluster, (change) => goesBackTo(change, id, [snapshot]));
   for (const { node, volume, snapshot: one } of point.disks.flatMap(({ copies }) => copies)) {
     if (hasIndependentSnapshots(volume)) continue;
     const clone = [...(nodes.get(node)?.values() ?? [])].find(
@@ -156,6 +158,8 @@ export async function planDeleteScheduled(cluster: Cluster, id: string, found: V
   }
   const deleted = await withoutNeeded(cluster, guest, guest.points);
   if (deleted.length === 0) throw stillNeeded(id);
+  const names = deleted.map(({ name }) => name);
+  await assertNotAwaited(cluster, (change) => goesBackTo(change, id, names));
   const staying = guest.points.flatMap((one) => (deleted.includes(one) ? [] : one.name));
   return {
     title: `Plan: delete the scheduled points of ${guest.title}`,
@@ -167,6 +171,10 @@ export async function planDeleteScheduled(cluster: Cluster, id: string, found: V
       ...(staying.length > 0 ? [`These stay, because ${DEPENDENTS} them: ${staying.join(", ")}.`] : []),
     ],
   };
+}
+
+function goesBackTo(change: DataSwitch, id: string, snapshots: readonly string[]): boolean {
+  return change.kind !== "undo" && change.of === id && snapshots.includes(change.point);
 }
 
 const DEPENDENTS = "saved data, a clone, a hold, a failover or a replica that is not up to date depends on";

@@ -20,6 +20,7 @@ import {
   oldDisksOf,
 } from "../../state/records/failovers.ts";
 import { deleteSavedConfig } from "../../state/records/saved-configs.ts";
+import { type DataSwitch, readOpenSwitches, undoCommand } from "../../state/records/switches.ts";
 import { driver } from "../../storage/disks.ts";
 import { type Copy, type DiskSnapshot, refusal } from "../../storage/driver.ts";
 import { hasIndependentSnapshots } from "../../storage/names.ts";
@@ -44,6 +45,8 @@ export async function planDeletion(
   request: Naming & { readonly keepsDisks?: boolean } = { command: commandToDelete(failover, true) },
 ): Promise<Deletion> {
   const found = await withExistingData(cluster, failover);
+  const isSource = ({ source }: DataSwitch) => source === nameOf(failover);
+  await assertNotAwaited(cluster, isSource);
   const returning = await driver.planSnapshotReturn(cluster, failover, request.withSnapshots);
   const savedDisks = found.savedDisks.filter(({ dataset }) => !returning?.memory.includes(dataset));
   const existing = { ...found, savedDisks };
@@ -81,6 +84,7 @@ export async function planDeletion(
     do: async () => {
       // The question may have been open for long. A guest may have got the name of an old disk in the meantime.
       const current = await withExistingData(cluster, deleted);
+      await assertNotAwaited(cluster, isSource);
       const added = (await readDoomed(cluster, current)).filter(
         ({ guid }) => !doomed.some((one) => one.guid === guid),
       );
@@ -118,6 +122,26 @@ export async function planDeletion(
   ];
   const steps = returning ? [returnStep(cluster, failover, returning.names, request), step] : [step];
   return { title: `Plan: delete ${nameOf(failover)}`, steps, losses, contents };
+}
+
+/**
+ * Throws E_RESTORE_POINT if an unfinished restore or undo has yet to make this data live. The command that finishes it could
+ * never succeed afterwards, and it may already have shut the guest down. Other data may go, for example to make room for it.
+ */
+export async function assertNotAwaited(
+  cluster: Cluster,
+  needs: (change: DataSwitch) => boolean,
+): Promise<void> {
+  const change = (await readOpenSwitches(await cluster.config())).find(
+    (one) => one.stage === "planned" && needs(one),
+  );
+  if (!change) return;
+  const { guest, node, kind } = change;
+  const otherwise = kind === "undo" ? `. Or keep its present data: tailmox failback ${node} ${guest}` : "";
+  throw refusal(
+    `an unfinished ${kind === "undo" ? "undo" : "restore"} is taking guest ${guest} back to that data`,
+    `finish it, unless it is still running: ${undoCommand(change)}${otherwise}`,
+  );
 }
 
 export function commandToDelete(record: FailoverRecord, withDisks: boolean): string {

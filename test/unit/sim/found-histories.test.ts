@@ -373,6 +373,10 @@ const FOUND: Record<string, History> = {
     ...(await historyOf(43008)),
     storage: "thin",
   },
+  "the saved data that an interrupted undo needs cannot be deleted": {
+    ...(await historyOf(43434)),
+    storage: "thin",
+  },
 };
 
 test.each(Object.entries(FOUND))("%s", async (_, history) => {
