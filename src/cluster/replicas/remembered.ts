@@ -13,7 +13,7 @@ import { hasTag } from "../../pve/guests/config.ts";
 import type { GuestSetup } from "../../pve/guests/guest.ts";
 import { haveSameMarks, marksOf } from "../../pve/guests/identity.ts";
 import { MIN_LIMIT_MBIT } from "../../pve/replication/job-rate.ts";
-import type { ReplicationJob } from "../../pve/replication/jobs.ts";
+import { isProxmoxJob, type ReplicationJob } from "../../pve/replication/jobs.ts";
 import { openState } from "../../state/records/access.ts";
 import { failoversIn } from "../../state/records/failover-file.ts";
 import { FAILOVERS_FILE } from "../../state/records/failover-format.ts";
@@ -74,8 +74,9 @@ export function observeJobs(
       if (!isNoted) lost = withLost(lost, lose(current, isEnding));
       continue;
     }
-    // The guest has not moved, so the owner has deleted the job and given its ID to one with another target.
-    if (known?.nodes.includes(guest.home) && !known.nodes.includes(job.target))
+    // The owner has deleted Proxmox's job, and given its ID to one with another target. A thin job cannot be replaced
+    // with Proxmox's tools, so its target has changed because the guest has moved twice since it was last seen.
+    if (isProxmoxJob(job) && known?.nodes.includes(guest.home) && !known.nodes.includes(job.target))
       lost = withLost(lost, { ...lose(known, false), cause: "accepted" });
     if (!known) lost = replacedBy(lost, job.target, seen.settings);
     jobs.push(current);
@@ -104,7 +105,7 @@ function describeJob(
 ): KnownJob {
   const sync = queue.find((one) => one.guest === guest.id && one.target === target);
   const wasRaised =
-    kind === "zfs" && limitMbit === MIN_LIMIT_MBIT && (known?.limitMbit ?? limitMbit) < limitMbit;
+    isProxmoxJob({ kind }) && limitMbit === MIN_LIMIT_MBIT && (known?.limitMbit ?? limitMbit) < limitMbit;
   return {
     id,
     nodes: [guest.home, target].sort(),

@@ -91,3 +91,8 @@ export function kindOfJob(id: string): JobKind {
 export function isSameReplica(one: ReplicaId, other: ReplicaId): boolean {
   return one.guest === other.guest && one.target === other.target;
 }
+
+/** Whether it is in replication.cfg, so that the owner can create and delete it with Proxmox's own tools. */
+export function isProxmoxJob({ kind }: Pick<ReplicationJob, "kind">): boolean {
+  return kind === "zfs";
+}

@@ -377,6 +377,10 @@ const FOUND: Record<string, History> = {
     ...(await historyOf(43434)),
     storage: "thin",
   },
+  "a guest gets an offsite replica again after two moves have left its job within one site": {
+    ...(await historyOf(43452)),
+    storage: "thin",
+  },
 };
 
 test.each(Object.entries(FOUND))("%s", async (_, history) => {
