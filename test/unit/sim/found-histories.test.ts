@@ -381,6 +381,10 @@ const FOUND: Record<string, History> = {
     ...(await historyOf(43452)),
     storage: "thin",
   },
+  "the unfinished volume of an initial sync does not outlive the removal of its source": {
+    ...(await historyOf(43086)),
+    storage: "thin",
+  },
 };
 
 test.each(Object.entries(FOUND))("%s", async (_, history) => {

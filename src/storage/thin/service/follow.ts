@@ -79,9 +79,28 @@ export async function forgetRuns(config: ClusterConfig, replica: ReplicaId): Pro
 /** A job can end before it has ever run here, as when the node from which a guest was failed over is removed. */
 export async function dropOrphanedSyncs(config: ClusterConfig): Promise<void> {
   const { here, homes } = config;
-  for (const { guest, kind, takenOn, job } of versionsIn((await listThin(here)).lvs))
+  const { lvs } = await listThin(here);
+  await dropAbandonedTransfers(config, lvs);
+  for (const { guest, kind, takenOn, job } of versionsIn(lvs))
     if (kind === "sync" && (job || takenOn !== here.name) && homes.get(guest) === here.name)
       await dropUnusedSyncs(config, guest);
+}
+
+/**
+ * The sender cleans up after an interrupted transfer, which a removed node never does. A disk that has arrived in full
+ * stays, because it may be all that is left of its guest.
+ */
+async function dropAbandonedTransfers(config: ClusterConfig, lvs: readonly Lv[]): Promise<void> {
+  const { here, members } = config;
+  if (!members.has(here.name)) return;
+  for (const { guest, takenOn, disks } of unfinishedIn(lvs)) {
+    if (members.has(takenOn) || jobsOf(config, guest).some(({ target }) => target === here.name)) continue;
+    const partial = disks.flatMap(({ lv, isPartial }) => (isPartial && !lv.isOpen ? lv : []));
+    if (partial.length > 0)
+      await because(`${takenOn} has left the cluster, and cannot finish sending guest ${guest}`, () =>
+        removeNow(here, partial),
+      );
+  }
 }
 
 /** Returns false if that has to wait for a migration or a restore. */

@@ -114,7 +114,7 @@ export class Scheduler {
     const chores = await this.followGuests(cluster, config);
     for (const state of states)
       if (!jobs.some((job) => isSameReplica(job, state))) chores.push(() => forgetRuns(config, state));
-    const ids = config.jobs.map(({ id }) => id).join();
+    const ids = [...config.jobs.map(({ id }) => id), ...config.members.keys()].join();
     if (ids !== this.sweptJobs)
       chores.push(async () => {
         await dropOrphanedSyncs(config);
