@@ -59,9 +59,16 @@ export class Choices {
     ]);
   }
 
-  /** The guest is to continue a history that ended on its original node, with all that it wrote there. */
+  /**
+   * The guest is to continue a history that ended on its original node, with all that it wrote there. If HA had put it on
+   * a node where it never ran, the data that it had there is that node's replica, which has been saved since.
+   */
   announceUndo(id: string, origin: SimNode): void {
-    const tips = [...this.lastWrites].flatMap(([write, node]) => (node === origin ? write : []));
+    const written = [...this.lastWrites].flatMap(([write, node]) => (node === origin ? write : []));
+    const saved = [...origin.volumes].flatMap(([name, { data }]) =>
+      basename(name).startsWith(`kept-${id}-`) ? data.slice(-1) : [],
+    );
+    const tips = written.some((write) => write.endsWith(`of ${id} on ${origin.name}`)) ? written : saved;
     this.announce(
       id,
       UNDO,
