@@ -1,7 +1,7 @@
 /**
  * A lock is only a line in a guest's configuration, so it outlives a task that fails or is killed
- * (docs/dev/facts/proxmox.md#locks). Nothing ends a wait for such a lock. No service removes it, because that is for the
- * owner to decide, but copying the guest's disks needs no unlocked guest.
+ * (docs/dev/facts/proxmox.md#locks). Nothing ends a wait for such a lock. No service removes one that Proxmox
+ * would leave, because that is for the owner to decide, but copying the guest's disks needs no unlocked guest.
  */
 
 import type { Reader } from "../host/host.ts";

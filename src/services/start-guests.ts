@@ -10,12 +10,14 @@
  *    (src/start-guests/stranded-routers.ts).
  *
  * A node that has quorum without that contact waits for it too, and holds `pve-guests` back meanwhile. If it lacks
- * internet, this starts the guests that it needs for its connection, whether they are covered or not.
+ * internet, this starts the guests that it needs for its connection, whether they are covered or not. HA does not wait, so
+ * this also removes the locks of interrupted backups from HA's guests, which `pve-guests` would have done by then.
  *
  * Whatever the owner has put before `pve-guests`, or has done to keep it from running, also holds here
  * (src/start-guests/boot-order.ts).
  */
 
+import { findLeftLock } from "../activity/left-locks.ts";
 import type { Cluster } from "../cluster/cluster.ts";
 import { reasonOf } from "../errors.ts";
 import { clock } from "../host/clock.ts";
@@ -108,6 +110,7 @@ export async function startAtBoot(cluster: Cluster): Promise<void> {
   };
   const contact = awaitContact(boot);
   const routers = startStrandedRouters(cluster, boot.withheld);
+  const unlocking = unlockForHa(boot);
   let failures = 0;
   try {
     while (!boot.isListed || boot.turns.size > 0) {
@@ -121,7 +124,7 @@ export async function startAtBoot(cluster: Cluster): Promise<void> {
     await releaseProxmox(boot);
   } finally {
     boot.witnesses?.close();
-    await Promise.all([contact, routers]);
+    await Promise.all([contact, routers, unlocking]);
   }
 }
 
@@ -140,6 +143,28 @@ async function awaitContact(boot: Boot): Promise<void> {
   }
   boot.contact = "over";
   if (boot.isReleaseDue) await releaseProxmox(boot).catch(report);
+}
+
+/** A start that fails on a lock puts a guest into HA's error state, which only the owner can end. It never throws. */
+async function unlockForHa(boot: Boot): Promise<void> {
+  const { here, guests } = boot.cluster;
+  for (; boot.contact !== "over"; await clock.sleep(500)) {
+    try {
+      if (!(await hasQuorum(here))) continue;
+      const locked = (await guests.list(here.name)).filter(
+        ({ ha, settings }) => ha !== undefined && settings.get("lock") === "backup",
+      );
+      if (locked.length === 0 || (await readProxmoxStart(here)) === "off") return;
+      for (const guest of locked)
+        if (await findLeftLock(here, guest))
+          await because(`a reboot has interrupted its backup, and ${GUESTS_UNIT} is being held back`, () =>
+            guests.unlock(here, guest),
+          );
+    } catch (error) {
+      sayOnce(boot, reasonOf(error));
+      await clock.sleep(5_000);
+    }
+  }
 }
 
 /** Starts the next batch of guests, or waits a moment. */

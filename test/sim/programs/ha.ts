@@ -139,6 +139,7 @@ function manage(master: SimNode, { disarm, node_status: nodes, service_status: s
 }
 
 const migrating = () => new Set<string>();
+const failedStarts = () => new Set<string>();
 
 /** A node brings one of its services into the requested state. */
 function act(node: SimNode, sid: string, service: Service): void {
@@ -163,13 +164,16 @@ function act(node: SimNode, sid: string, service: Service): void {
     return;
   }
   service.state = requested;
+  const hasFailedBefore = node.remember(failedStarts).delete(id);
   if (requested !== "started") node.running.delete(id);
   else if (!node.running.has(id)) {
     try {
       startGuest(node, id);
     } catch (error) {
       ignoreExit(error);
-      service.state = "error";
+      // With the default of max_restart, the next round tries once more.
+      if (hasFailedBefore) service.state = "error";
+      else node.remember(failedStarts).add(id);
     }
   }
 }

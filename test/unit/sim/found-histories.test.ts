@@ -389,6 +389,7 @@ const FOUND: Record<string, History> = {
     ...(await historyOf(43163)),
     storage: "thin",
   },
+  "an HA guest starts after a crash during its backup": await historyOf(41090),
 };
 
 test.each(Object.entries(FOUND))("%s", async (_, history) => {

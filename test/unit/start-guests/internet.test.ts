@@ -6,6 +6,7 @@ import { START_UNIT } from "../../../src/state/records/no-quorum.ts";
 import { type StartMode, WAIT_FOR_INTERNET } from "../../../src/state/settings/keys.ts";
 import { readStatus } from "../../../src/status/overview.ts";
 import { cutInternet, setStartMode } from "../../sim/isolated-boot.ts";
+import { setOption } from "../../sim/programs/guests.ts";
 import { OFFLINE_ISLAND } from "../../sim/programs/linux.ts";
 import { shutDownGuests } from "../../sim/programs/no-quorum.ts";
 import { addRouter } from "../../sim/programs/routers.ts";
@@ -183,4 +184,18 @@ test("the plan for a primary site names the wait, and only that node gets the un
     );
     await sim.applySettings();
     expect(sim.nodes.map((node) => node.has(`/etc/systemd/system/${START_UNIT}`))).toEqual([true, false]);
+  }));
+
+test("HA can start a guest with the lock of an interrupted backup while the other guests wait for internet", () =>
+  simulate(HOME, async (sim) => {
+    await sim.addGuest("100", { ha: true });
+    await sim.addGuest("101");
+    await setStartMode(sim, "off");
+    await sim.wait(20_000);
+    const node = sim.node("pve1");
+    for (const id of ["100", "101"]) setOption(node, id, "lock", "backup");
+    node.sync();
+    await bootWithoutInternet(sim);
+    await sim.wait(100_000);
+    expect([sim.runningOn("100"), sim.runningOn("101")]).toEqual([["pve1"], []]);
   }));
