@@ -137,7 +137,7 @@ export async function settleHandover(cluster: Cluster, id: string): Promise<void
     const node = await cluster.node(name);
     // Otherwise the node could boot after a power failure with the guest, but without its disks.
     await Promise.all([node, owner].map(syncNode));
-    await demote(cluster, node, guest, name === from ? takenMs : undefined);
+    await demote(cluster, node, guest, { savedMs: takenMs, hasLeft: name === from });
     await removeOldCloudInit(cluster, guest, node);
   }
   // A start generates the drive, but a backup or a clone of the stopped guest needs it before that.

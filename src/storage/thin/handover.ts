@@ -3,7 +3,6 @@
 import { dirname } from "node:path/posix";
 import type { Cluster } from "../../cluster/cluster.ts";
 import { UserError } from "../../errors.ts";
-import { clock } from "../../host/clock.ts";
 import { readPveFile } from "../../pve/files/pve-files.ts";
 import { parseGuestConfig } from "../../pve/guests/config.ts";
 import { configPath, type GuestSetup } from "../../pve/guests/guest.ts";
@@ -40,13 +39,14 @@ export async function isCurrent(config: ClusterConfig, guest: GuestSetup, source
 
 /**
  * The reverse of `promote`, on a node that does not own the guest. Disks that have changes or snapshots become saved
- * data. `savedMs` names that data on the node that the guest has left, whose job is then reversed.
+ * data, whose name follows from the handover's `savedMs`, so that a repeated call continues an interrupted one. If the
+ * guest `hasLeft` this node, its job is then reversed.
  */
 export async function demote(
   cluster: Cluster,
   node: PveNode,
   guest: GuestSetup,
-  savedMs: number | undefined,
+  { savedMs, hasLeft }: { readonly savedMs: number; readonly hasLeft: boolean },
 ) {
   const { id } = guest;
   if ((await readPveFile(node, configPath(guest, node.name))) !== undefined) {
@@ -57,19 +57,21 @@ export async function demote(
   }
   const [config, thin] = await Promise.all([cluster.config(), readThin(node)]);
   const replica = replicaOn(thin, id);
-  const hasLeft = savedMs !== undefined;
   const disks = (replica?.disks ?? []).flatMap(({ volume, lv: { stored: base } }) => {
     const lv = thin.volumes.get(volume);
     // On the target, any other volume of that name was there before the migration.
-    return lv && (hasLeft || areLinked(lv, base)) ? { volume, lv, base } : [];
+    return lv && (hasLeft || areLinked(lv, base)) ? { volume, lv } : [];
   });
   const lvs = disks.map(({ lv }) => lv);
   await assertUnused(node, lvs);
-  const takenMs = savedMs ?? freeTime(await readFailovers(cluster.here, id), id, clock.now());
-  const saved = { guest: id, takenMs };
+  const others = (await readFailovers(cluster.here, id)).filter(({ fromNode }) => fromNode !== node.name);
+  const saved = { guest: id, takenMs: hasLeft ? savedMs : freeTime(others, id, savedMs + 1_000) };
   const text = hasLeft ? await readSavedConfig(node, saved) : undefined;
   let isChanged = false;
-  for (const { lv, base } of disks) isChanged ||= (await differingBytes(node, lv, base)) > 0;
+  for (const { volume, lv: base } of replica?.disks ?? []) {
+    const lv = disks.find((one) => one.volume === volume)?.lv ?? thin.volumes.get(savedName(saved, volume));
+    isChanged ||= lv !== undefined && (await differingBytes(node, lv, base.stored)) > 0;
+  }
   const hasSnapshots = text !== undefined || disks.some(({ volume }) => snapshotsOf(thin, volume).size > 0);
   const mustSave = isChanged || hasSnapshots || savedOn(node.name, thin, saved).length > 0;
   // Snapshots may have volumes of their own, such as their memory.

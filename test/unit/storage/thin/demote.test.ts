@@ -1,6 +1,7 @@
 /* What the end of a migration deletes, and what it saves, on the node that does not own the guest. */
 
 import { expect } from "bun:test";
+import { basename } from "node:path";
 import { readSetup } from "../../../../src/pve/guests/guest.ts";
 import {
   deleteSavedConfig,
@@ -27,11 +28,14 @@ async function handOver(sim: Simulator): Promise<void> {
   moveConfig(sim.node("pve2"), "100", "pve2");
 }
 
-const demoteOn = (sim: Simulator, name: string, savedMs?: number) =>
+const demoteOn = (sim: Simulator, name: string, savedMs = SAVED.takenMs) =>
   sim.run("pve3", async (cluster) =>
-    demote(cluster, await cluster.node(name), await readSetup(await cluster.config(), "100"), savedMs),
+    demote(cluster, await cluster.node(name), await readSetup(await cluster.config(), "100"), {
+      savedMs,
+      hasLeft: name === "pve1",
+    }),
   );
-const demoteSource = (sim: Simulator) => demoteOn(sim, "pve1", SAVED.takenMs);
+const demoteSource = (sim: Simulator) => demoteOn(sim, "pve1");
 
 /** The volumes on pve1 that are no versions, without the time in the name of saved data. */
 const left = (sim: Simulator) =>
@@ -102,4 +106,30 @@ it("a volume that the target had under a disk's name before the migration is lef
   createLv(sim.node("pve2"), FIRST, { data: ["older"] });
   await demoteOn(sim, "pve2");
   expect(sim.whereIs("older")).toEqual(["pve2:vm-100-disk-0"]);
+});
+
+it("a repeated run still reports the changes of a disk that it has saved already", async (sim) => {
+  await handOver(sim);
+  lvOn(sim.node("pve1"), FIRST).data = ["late"];
+  const repair = failing(sim, /lvrename .*disk-1/);
+  await errorOf(demoteSource(sim));
+  repair();
+  await demoteSource(sim);
+  expect(records(sim)).toMatchObject([{ detected: true }]);
+});
+
+it("an interrupted run on the target is continued under the same name, and lists both disks", async (sim) => {
+  await add(sim, { running: false });
+  await sim.run("pve2", async (cluster) =>
+    promote(cluster, await cluster.node("pve2"), await readSetup(await cluster.config(), "100")),
+  );
+  lvOn(sim.node("pve2"), FIRST).data = ["late"];
+  const repair = failing(sim, /lvrename .*disk-1/);
+  await errorOf(demoteOn(sim, "pve2"));
+  repair();
+  sim.clock.leap(1);
+  await demoteOn(sim, "pve2");
+  const listed = records(sim).flatMap(({ kept }) => kept.map(({ dataset }) => basename(dataset)));
+  expect(listed).toHaveLength(2);
+  expect(namesOn(sim, "pve2", /^kept-/).map((path) => basename(path))).toEqual(listed);
 });

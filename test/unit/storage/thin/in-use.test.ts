@@ -57,7 +57,7 @@ const promoteOn =
   async (cluster) =>
     promote(cluster, await cluster.node(name), await setup(cluster));
 const demoteTarget: Work = async (cluster) =>
-  demote(cluster, await cluster.node("pve2"), await setup(cluster), undefined);
+  demote(cluster, await cluster.node("pve2"), await setup(cluster), { savedMs: 0, hasLeft: false });
 
 /** The work must throw, and leave all volumes as they are. */
 async function expectRefused(sim: Simulator, work: Work): Promise<void> {
@@ -227,7 +227,9 @@ it("a promotion is not reversed while a disk is open, or on the guest's own node
   await sim.run("pve1", promoteOn("pve2"));
   open(sim, "pve2", /^vm-100-disk-1/);
   await expectRefused(sim, demoteTarget);
-  await expectRefused(sim, async (cluster) => demote(cluster, cluster.here, await setup(cluster), undefined));
+  await expectRefused(sim, async (cluster) =>
+    demote(cluster, cluster.here, await setup(cluster), { savedMs: 0, hasLeft: false }),
+  );
 });
 
 test.each<[string, boolean, (sim: Simulator) => unknown]>([
