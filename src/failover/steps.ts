@@ -296,11 +296,13 @@ function reassignGuests(
         failures,
       );
       const placed = all.filter(({ guest }) => !failures.has(guest.id));
+      const open = await readOpenFailovers(here);
       await recordAdjustments(
         here,
         placed.map(({ guest, changes, source }) => ({
           guest,
           owner: owners.get(guest.id),
+          atMs: open.findLast((one) => one.guest === guest.id && one.fromNode === guest.home)?.takenMs,
           adjustments: changes,
           isRestored: source.kind === "backup",
         })),

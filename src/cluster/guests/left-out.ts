@@ -46,9 +46,8 @@ export function failbackNodeOf(
   const own = failovers.filter(
     (one) => one.guest === guest.id && one.cause === "failover" && isDisplaced(one),
   );
-  return (
-    originOf(adjustments, guest) ?? own.toSorted((one, other) => one.takenMs - other.takenMs)[0]?.fromNode
-  );
+  // Only the order of the records says which came first, because their times are from the clocks of different nodes.
+  return originOf(adjustments, guest) ?? own[0]?.fromNode;
 }
 
 /** Returns undefined if the guest has not failed over from that node, or has failed back since. */

@@ -8,7 +8,7 @@ import { listRunning } from "../../pve/membership.ts";
 import type { ClusterConfig } from "../../pve/nodes.ts";
 import { findJob, hasThinJob, jobsOf, type ReplicationJob } from "../../pve/replication/jobs.ts";
 import { REPLICATION_STATE, untriedJobs } from "../../pve/replication/state.ts";
-import { readAdjustments } from "../../state/records/adjustments.ts";
+import { isDepartureOf, readAdjustments } from "../../state/records/adjustments.ts";
 import { dueStart, type OutageRecord } from "../../state/records/failovers.ts";
 import { driver } from "../../storage/disks.ts";
 import { isThin, withoutThin } from "../../storage-tools/volume-names.ts";
@@ -106,8 +106,7 @@ export async function findStuckGuests(
   const cameFromNode = (id: string) => {
     const record = recordOf(id);
     // Once its adjustments are recorded, the interrupted run only has to be resumed.
-    if (record && dueStart(record))
-      return !adjustments.some(({ guest, atMs }) => guest === id && atMs >= record.takenMs);
+    if (record && dueStart(record)) return !adjustments.some((one) => isDepartureOf(one, record));
     const isNamed = named.includes(id) && ha?.states.get(id) === "error";
     return record !== undefined || isNamed || moved.some(({ guest }) => guest.id === id);
   };

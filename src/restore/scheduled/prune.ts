@@ -92,8 +92,12 @@ export async function withoutNeeded(
   const origins = records.flatMap(({ savedDisks }) =>
     savedDisks.flatMap(({ dataset, origin }) => (hasIndependentSnapshots(dataset) ? [] : origin)),
   );
-  // Any point from before a failover may be the last one that the guest shares with what the failed node has.
-  const failedMs = Math.max(-1, ...records.filter(isOpen).map(({ takenMs }) => takenMs));
+  // Any point from before a failover may be the last one that the guest shares with what the failed node has. That
+  // node's clock, which may have been ahead, has dated both those points and the last sync.
+  const failedMs = Math.max(
+    -1,
+    ...records.filter(isOpen).flatMap(({ takenMs, copiedMs }) => [takenMs, copiedMs]),
+  );
   const free = points.filter(
     ({ timeMs, parts }) =>
       timeMs > failedMs && !parts.some((one) => one.isInUse || origins.includes(one.guid)),

@@ -68,6 +68,15 @@ export const ADJUSTMENTS_STATE: StateFile<z.output<typeof adjustmentsJson>> = {
   fix: `run mv ${ADJUSTMENTS_FILE} /root/, and restore the guests' original settings by hand from that file`,
 };
 
+/** Whether this failover has made the record. A later time alone proves nothing, because another node's clock may be ahead. */
+export function isDepartureOf(
+  { guest, node, atMs }: AdjustmentRecord,
+  failover: { readonly guest: string; readonly fromNode: string; readonly takenMs: number },
+): boolean {
+  const laterMs = atMs - failover.takenMs;
+  return guest === failover.guest && node === failover.fromNode && laterMs >= 0 && laterMs < RECORDING_MS;
+}
+
 /** Throws E_STATE_FILE for a damaged or newer file. */
 export async function readAdjustments(node: Reader): Promise<AdjustmentRecord[]> {
   return parseState(ADJUSTMENTS_STATE, await readPveFile(node, ADJUSTMENTS_FILE))?.records ?? [];
@@ -98,7 +107,7 @@ interface AdjustedGuest {
   /** The node that has its configuration, if HA has already moved it. */
   readonly owner?: string | undefined;
   /** The time of the failover, if that is not now. */
-  readonly atMs?: number;
+  readonly atMs?: number | undefined;
   readonly isRestored?: boolean;
   readonly adjustments: readonly (SettingChange & { readonly why: string })[];
 }

@@ -17,6 +17,7 @@ import { withGuestLock } from "../../../sim/programs/replication.ts";
 import { POOL, snapshotOn, volumeOn, WRITE_BYTES } from "../../../sim/programs/zfs.ts";
 import { type Simulator, simulate } from "../../../sim/simulator.ts";
 import { before, failing, failover } from "../../failover/on-simulator.ts";
+import { restoring } from "../with-points.ts";
 import {
   applyPart,
   byHand,
@@ -332,6 +333,19 @@ test("a guest that has failed over gets points on its new node, where they do no
       await timer(sim, "pve2");
     }
     expect(pointsOf(sim)).toEqual([...earlier, expect.any(String)]);
+  }));
+
+test("the points from before a failover cannot be deleted, even if the clock of the failed node was ahead", () =>
+  withSchedule("keep-daily=1", async (sim) => {
+    sim.node("pve1").clockErrorMs = 2 * HOUR_MS;
+    await timer(sim, "pve1");
+    await sim.runJob("100-0");
+    await sim.crash("pve1");
+    await sim.run("pve2", failover());
+    const earlier = pointsOf(sim);
+    const deletion = sim.run("pve2", restoring("scheduled", { action: "delete" }));
+    await expect(deletion).rejects.toMatchObject({ likely: expect.stringContaining("a failover") });
+    expect(pointsOf(sim)).toEqual(earlier);
   }));
 
 test("the preview and the findings name the guests that cannot have points, and what a lower count deletes", () =>
