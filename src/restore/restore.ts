@@ -117,13 +117,15 @@ export async function restore(cluster: Cluster, options: RestoreOptions, ui: Ui)
   understood.push(...explainChoice(options.point ?? "", point));
   if (point.kind === "backup") {
     if (!findUnpacked(found, point)) {
-      // Unpacking can take hours, so a VMID that is taken is refused before it.
+      // Unpacking can take hours, so whatever can be refused without its result is refused before it.
       const id = as ?? (point.isOfDeleted ? guest : undefined);
       if (id !== undefined && action === undefined) {
         await assertFreeVmid(cluster, id, found, point.backup.nodes[0] ?? "");
         if (id !== guest) await assertAllowedVmid(cluster, id);
       }
-      const unpacked = await apply(await planUnpack(cluster, point, found), () => ({
+      const goesBack = id === undefined && action === undefined;
+      const replaced = goesBack ? (await findReplaced(cluster, point, found)).guest : undefined;
+      const unpacked = await apply(await planUnpack(cluster, point, found, replaced), () => ({
         outcome: "restored",
         guest,
       }));
@@ -212,20 +214,7 @@ async function goBack(
   options: RestoreOptions,
   apply: Apply,
 ) {
-  const guest = found.guests.get(point.guest);
-  const beside = `to start the point beside it: tailmox restore ${point.guest} ${point.name} --as NEWID`;
-  if (!guest || point.isOfDeleted)
-    throw refusal("it belongs to a deleted guest, and depends on that guest's disks", beside);
-  if (!found.nodes.has(guest.home)) {
-    throw refusal(
-      `${guest.home} does not answer: ${found.unknown.get(guest.home)}`,
-      point.snapshot !== undefined && !point.saved && point.on.length > 0
-        ? `if it has failed: tailmox failover ${guest.home} ${guest.id} --from ${point.name}`
-        : `if it has failed, fail over first: tailmox failover ${guest.home} ${guest.id}`,
-    );
-  }
-  const isRunning = await cluster.guests.isRunning(await cluster.node(guest.home), guest);
-  await assertAtRest(cluster, guest, isRunning, beside);
+  const { guest, isRunning } = await findReplaced(cluster, point, found);
   const discards = options.acceptRisks.includes("discard-present");
   const planned = await planSwitch(cluster, guest, point, found, isRunning, discards);
   const { change } = planned;
@@ -241,6 +230,25 @@ async function goBack(
     risks: dataRisks(planned.missing, options),
   };
   return apply(plan, () => resultOf(cluster, change));
+}
+
+/** The guest that is to go back to the point. Throws E_RESTORE_POINT if it cannot do that now. */
+async function findReplaced(cluster: Cluster, point: Version, found: Versions) {
+  const guest = found.guests.get(point.guest);
+  const beside = `to start the point beside it: tailmox restore ${point.guest} ${point.name} --as NEWID`;
+  if (!guest || point.isOfDeleted)
+    throw refusal("it belongs to a deleted guest, and depends on that guest's disks", beside);
+  if (!found.nodes.has(guest.home)) {
+    throw refusal(
+      `${guest.home} does not answer: ${found.unknown.get(guest.home)}`,
+      point.snapshot !== undefined && !point.saved && point.on.length > 0
+        ? `if it has failed: tailmox failover ${guest.home} ${guest.id} --from ${point.name}`
+        : `if it has failed, fail over first: tailmox failover ${guest.home} ${guest.id}`,
+    );
+  }
+  const isRunning = await cluster.guests.isRunning(await cluster.node(guest.home), guest);
+  await assertAtRest(cluster, guest, isRunning, beside);
+  return { guest, isRunning };
 }
 
 async function assertAtRest(cluster: Cluster, guest: GuestSetup, isRunning: boolean, beside: string) {

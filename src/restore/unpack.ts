@@ -19,8 +19,8 @@ import { chooseTarget, readSpace, type Space, savedDisks } from "../pve/guests/b
 import { extractConfig } from "../pve/guests/backups.ts";
 import { disksOf, isImage, parseGuestConfig } from "../pve/guests/config.ts";
 import { withSettings } from "../pve/guests/edit-config.ts";
-import { setupOf } from "../pve/guests/guest.ts";
-import { datasetIn, otherPoolsOf } from "../pve/guests/storage.ts";
+import { type GuestSetup, setupOf } from "../pve/guests/guest.ts";
+import { datasetIn, isAvailableOn, otherPoolsOf } from "../pve/guests/storage.ts";
 import { hasThinJob } from "../pve/replication/jobs.ts";
 import { editFailovers, readFailovers } from "../state/records/failover-file.ts";
 import { type FailoverRecord, type FormerState, freeTime, nameOf } from "../state/records/failovers.ts";
@@ -28,9 +28,11 @@ import { saveConfig } from "../state/records/saved-configs.ts";
 import { driver } from "../storage/disks.ts";
 import { refusal } from "../storage/driver.ts";
 import { savedName } from "../storage/names.ts";
+import { propertiesOn } from "../storage/properties.ts";
 import { byKind, isThin } from "../storage-tools/volume-names.ts";
 import { backupRoomNotes, chooseWithoutPoints, makeRoomForBackup } from "../versions/backup-room.ts";
 import { describePoint } from "../versions/choose.ts";
+import { besideAdvice } from "../versions/switch-room.ts";
 import type { BackupVersion, DiskVersion, Versions } from "../versions/version.ts";
 
 /** The saved data that an earlier run has made from a backup. It is complete once it lists its disks. */
@@ -40,8 +42,13 @@ export function findUnpacked({ points }: Versions, { backup }: BackupVersion): D
     .find(({ saved, snapshot }) => !snapshot && saved?.cause === "restore" && saved.backup === backup.volid);
 }
 
-/** Throws E_RESTORE_POINT or E_COPY_ROOM. */
-export async function planUnpack(cluster: Cluster, point: BackupVersion, found: Versions): Promise<Plan> {
+/** `replaced` is the guest that is to get the unpacked disks, if any. Throws E_RESTORE_POINT or E_COPY_ROOM. */
+export async function planUnpack(
+  cluster: Cluster,
+  point: BackupVersion,
+  found: Versions,
+  replaced?: GuestSetup,
+): Promise<Plan> {
   const { guest: id, tool, backup: archive } = point;
   const present = found.guests.get(id);
   const name = archive.nodes.find((one) => one === present?.home) ?? archive.nodes[0] ?? "";
@@ -75,6 +82,15 @@ export async function planUnpack(cluster: Cluster, point: BackupVersion, found: 
       fix: `let Proxmox restore it onto another storage, on ${name}: ${command} --storage STORAGE`,
     });
   }
+  const pool = poolFor(target.storageId);
+  const canReceive = (home: string) =>
+    propertiesOn([pool]).fetchesWholeDisks &&
+    config.storages.some((one) => poolFor(one.id) === pool && isAvailableOn(one, home));
+  if (replaced && replaced.home !== name && !canReceive(replaced.home))
+    throw refusal(
+      `${replaced.home} has neither that backup, nor a storage to which ${name} could send its disks`,
+      `to see its files on ${name}: tailmox restore ${id} ${point.name} --mount\nOr ${besideAdvice(id, point.name)}`,
+    );
   const slots = savedDisks(then).map(({ slot }) => slot);
   // The new disks get numbers that neither the backup's configuration nor the present guest uses.
   const sections = new Map([
@@ -91,7 +107,7 @@ export async function planUnpack(cluster: Cluster, point: BackupVersion, found: 
     do: async (here, onProgress) => {
       for (const leftover of (await readRestores(cluster)).filter((one) => isOurs(one) && one.isTest))
         await discardRestore(cluster, leftover);
-      const pools = byKind([poolFor(target.storageId)]).thin;
+      const pools = byKind([pool]).thin;
       const scope = { pools, otherPools: otherPoolsOf(config, pools) };
       const isPartial = (one: FailoverRecord) =>
         isOurs(one) && one.cause === "restore" && one.savedDisks.length === 0;

@@ -20,6 +20,8 @@ interface DriverProperties {
   readonly replicatesOwnSnapshots: boolean;
   /** Snapshots depend on nothing. They then block no rollback, and stay when the guest goes back. */
   readonly hasIndependentSnapshots: boolean;
+  /** A restore can fetch a saved disk from another node, although it shares nothing with the guest's disks. */
+  readonly fetchesWholeDisks: boolean;
   /** Each snapshot takes an entry in a list of a fixed size, so there is a limit to their number. */
   readonly hasLimitedList: boolean;
 }
@@ -32,6 +34,7 @@ const PROPERTIES: Readonly<Record<JobKind, DriverProperties>> = {
     canHaStartReplica: true,
     replicatesOwnSnapshots: true,
     hasIndependentSnapshots: false,
+    fetchesWholeDisks: false,
     hasLimitedList: false,
   },
   thin: {
@@ -41,6 +44,7 @@ const PROPERTIES: Readonly<Record<JobKind, DriverProperties>> = {
     canHaStartReplica: false,
     replicatesOwnSnapshots: false,
     hasIndependentSnapshots: true,
+    fetchesWholeDisks: true,
     hasLimitedList: true,
   },
 };
