@@ -42,7 +42,7 @@ export function isWorseStage(id: string, than: string): boolean {
 const UNPROTECTING = [
   ...STALE_REPLICA,
   ...STALE_BACKUP,
-  ...["guest-cannot-start", "guest-incomplete", "guests-not-protected"],
+  ...["guest-cannot-start", "guest-incomplete", "backup-incomplete", "guests-not-protected"],
   ...["guest-locked", "guest-diskless", "guest-stranded"],
   ...["member-away", "no-quorum", "disks-lost", "pool-failed", "pool-full", "thin-pool-full"],
   ...["test-failover-failed", "test-failover-skipped", "test-failover-overdue"],

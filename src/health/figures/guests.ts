@@ -19,6 +19,7 @@ import type { GuestSetup } from "../../pve/guests/guest.ts";
 import { isRecentBackup } from "../../replica-plan/backup-age.ts";
 import { leftOutDisks, stepOf } from "../../replica-plan/plan.ts";
 import { whyOf } from "../../replica-plan/wording.ts";
+import { guestsOf } from "../../state/problem.ts";
 import { awaitedSync } from "../../state/records/initial-syncs.ts";
 import type { Ticket } from "../../state/records/tickets.ts";
 import { knownPoints } from "../../versions/known-points.ts";
@@ -57,7 +58,16 @@ const STATES: Readonly<Record<GuestState, readonly [FigureLevel, label: string]>
 };
 
 type Judgement = Pick<GuestFigures, "state"> &
-  Partial<Pick<GuestFigures, "detail" | "fixes" | "target" | "level" | "label" | "source">>;
+  Partial<Pick<GuestFigures, "detail" | "fixes" | "target" | "level" | "label" | "source">> & {
+    /** What it lacks besides that which its assessment names. */
+    readonly leftOut?: NonNullable<GuestFigures["leftOut"]>;
+  };
+
+/** `replicate --leave-out` does not apply to it. The owner chooses it by giving the exclusion to tailmox's own job. */
+const EXCLUDED = {
+  ...{ key: "exclude-path", name: "the files that its backups exclude", isData: true, needsChoice: false },
+  why: "vzdump leaves them out",
+};
 
 /** Returns the function that gives the figures of one guest. Without a prospect, the guest has not been checked yet. */
 export function guestFiguresOf(facts: InspectedCluster, known: KnownGuests, nowMs: number) {
@@ -100,7 +110,7 @@ export function guestFiguresOf(facts: InspectedCluster, known: KnownGuests, nowM
       label: judged.label ?? label,
       detail: judged.detail ?? "",
       dataTime: dataMs > 0 ? Math.floor(dataMs / 1000) : null,
-      leftOut: prospect ? leftOutOf(cluster, prospect, judged.state) : null,
+      leftOut: (prospect && leftOutOf(cluster, prospect, judged.state)?.concat(judged.leftOut ?? [])) ?? null,
       wouldStart:
         prospect !== undefined && STARTING.includes(judged.state) && startsUnasked(cluster, prospect),
       reach: (assessment && advice.reach(assessment)) ?? null,
@@ -140,7 +150,7 @@ function leftOutOf(
 }
 
 /** In these states, the node that takes over has the guest's data and can start it. */
-const STARTING: readonly GuestState[] = ["protected", "behind", "test-failed", "down"];
+const STARTING: readonly GuestState[] = ["protected", "behind", "partial", "test-failed", "down"];
 
 /** Whether a failover selects the guest by itself, and has no question about it. */
 function startsUnasked(cluster: ClusterFacts, { guest, assessment }: Prospect): boolean {
@@ -152,18 +162,18 @@ function reportsOn({ members }: InspectedCluster, { cluster }: KnownGuests, id: 
   const home = members.find(({ name }) => name === node);
   const isOwn = ({ guest }: { readonly guest: string }) => guest === id;
   const jobs = members.find(({ here }) => here)?.replication?.jobs ?? [];
+  const problems = (home?.applied?.parts ?? []).flatMap((part) => part.problems);
   return {
     jobs: jobs.filter((job) => isOwn(job) && !job.isBeingRemoved),
     /** As the assessment has seen them. */
     earlierTargets: replicaNodes(cluster, { id, home: node }),
     isSilent: home?.silent !== undefined,
     /** What ends its syncs before any job is late. */
-    standstill: [
-      ...strandedGuests({ members }),
-      ...(home?.applied?.parts ?? []).flatMap(({ problems }) =>
-        problems.filter((one) => one.id === "guest-locked"),
-      ),
-    ].find(({ guest }) => guest === id),
+    standstill: [...strandedGuests({ members }), ...problems.filter((one) => one.id === "guest-locked")].find(
+      ({ guest }) => guest === id,
+    ),
+    /** What its backups lack, although the owner has not chosen that for them. */
+    exclusions: problems.filter((one) => one.id === "backup-incomplete" && guestsOf(one).includes(id)),
     stateTo: (target: string | null) =>
       home?.replication?.states.find((one) => isOwn(one) && one.target === target),
     sync: awaitedSync(home?.initialSyncs ?? [], id),
@@ -223,6 +233,14 @@ function judge(one: Case): Judgement {
     const when = lacking.every(({ isAwaited }) => isAwaited) ? " until its next sync" : "";
     return { state: "partial", detail: [without + when, ...remarks].join("; "), fixes };
   }
+  const exclusions = assessment.source.kind === "backup" ? one.own.exclusions : [];
+  if (exclusions.length > 0)
+    return {
+      state: "partial",
+      detail: [...exclusions.map(({ what }) => what), ...remarks].join("; "),
+      fixes: exclusions.map(({ fix }) => fix),
+      leftOut: [EXCLUDED],
+    };
   const unasked = whyOnlyByName(one.cluster, guest);
   if (!unasked) return { state: "protected", detail: remarks.join("; ") };
   const why = {

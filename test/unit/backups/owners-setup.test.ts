@@ -5,12 +5,14 @@ import { untilIdle } from "../../sim/days.ts";
 import { addBackupStorage } from "../../sim/programs/backups.ts";
 import { type Simulator, simulate } from "../../sim/simulator.ts";
 import { setServer } from "../failover/from-backup/two-homes.ts";
+import { statusOn } from "../health/figures/stories.ts";
 import { passNight } from "../setup/home-story.ts";
 import { owner } from "../setup/simulated.ts";
 import {
   backUpNow,
   container,
   copiesOn,
+  copyNow,
   jobsIn,
   loadPair,
   PAIR,
@@ -40,6 +42,23 @@ test("the plan and an alert name the data that vzdump.conf excludes from a conta
     ]);
     sim.node("pve1").write(DEFAULTS, "exclude-path: /var/log/journal /var/cache\n");
     expect(await problemsIn(sim)).toEqual([]);
+  }));
+
+test("a container whose backup lacks such data is incomplete, and a VM beside it is protected", () =>
+  simulate(PAIR, async (sim) => {
+    await loadPair(sim, { guests: { 100: container("100", 4), 101: VM } });
+    sim.node("pve1").write(DEFAULTS, "exclude-path: /var/lib/docker\n");
+    await switchCopies(sim, "on");
+    await backUpNow(sim);
+    for (const _ of [1, 2]) await copyNow(sim);
+    const { figures } = await statusOn(sim, "pve2");
+    expect(figures?.guests).toMatchObject([
+      { state: "partial", wouldStart: true, detail: expect.stringContaining("/var/lib/docker") },
+      { state: "protected" },
+    ]);
+    expect(JSON.stringify(figures?.summary)).toContain(
+      "would start without the files that its backups exclude",
+    );
   }));
 
 test("they also name what the owner's job excludes, if its archives are copied", () =>
