@@ -4,7 +4,7 @@ import { FAILOVERS_FILE } from "../../../../src/state/records/failover-format.ts
 import { QUEUE_FILE } from "../../../../src/state/records/initial-syncs.ts";
 import { POINTS_STATE } from "../../../../src/state/records/restore-points.ts";
 import { SETTINGS_STATE } from "../../../../src/state/records/settings.ts";
-import { RESTORING_STATE } from "../../../../src/state/records/switches.ts";
+import { RESTORING_STATE, type RestoreSwitch, setSwitch } from "../../../../src/state/records/switches.ts";
 import { RESTORE_POINTS } from "../../../../src/state/settings/keys.ts";
 import { readSettings } from "../../../../src/state/settings/settings.ts";
 import { readStatus } from "../../../../src/status/overview.ts";
@@ -346,6 +346,32 @@ test("the points from before a failover cannot be deleted, even if the clock of 
     const deletion = sim.run("pve2", restoring("scheduled", { action: "delete" }));
     await expect(deletion).rejects.toMatchObject({ likely: expect.stringContaining("a failover") });
     expect(pointsOf(sim)).toEqual(earlier);
+  }));
+
+test("the point to which an interrupted restore is going back cannot be deleted", () =>
+  withSchedule("keep-daily=1", async (sim) => {
+    await timer(sim);
+    await sim.runJob("100-0");
+    const [point = ""] = pointsOf(sim);
+    await sim.run("pve1", ({ here }) => {
+      const change: RestoreSwitch = {
+        ...{
+          kind: "restore",
+          guest: "100",
+          of: "100",
+          point,
+          node: "pve1",
+          writtenOn: "pve1",
+          stage: "planned",
+        },
+        ...{ sinceMs: 0, takenMs: 0, disks: [], jobs: [], unswitched: [], mustStart: true },
+      };
+      return setSwitch(here, change, change);
+    });
+    for (const name of [point, "scheduled"])
+      await expect(sim.run("pve1", restoring(name, { action: "delete" }))).rejects.toMatchObject({
+        fix: expect.stringContaining(`tailmox restore 100 ${point}`),
+      });
   }));
 
 test("the preview and the findings name the guests that cannot have points, and what a lower count deletes", () =>
