@@ -6,6 +6,7 @@ import { trim } from "../../host/unix-text.ts";
 import { deviceName } from "./health.ts";
 import { findLv, type LvName, listThin, lvPath } from "./list.ts";
 import { activatePool } from "./lvm.ts";
+import { askAllDevices } from "./status.ts";
 
 /**
  * - "checking": thin_check runs, or something has the pool's data or metadata open.
@@ -15,10 +16,9 @@ import { activatePool } from "./lvm.ts";
 export type Inactivity = "checking" | "abandoned" | "other" | "unknown";
 
 export async function whyInactive(host: Reader, pool: LvName): Promise<Inactivity> {
-  const options = { timeoutMs: 20_000 };
   const [devices, checks] = await Promise.all([
-    host.run(["dmsetup", "info", "-c", "--noheadings", "--separator", ":", "-o", "name,open"], options),
-    host.run(["pgrep", "--exact", "thin_check"], options),
+    askAllDevices(host, ["dmsetup", "info", "-c", "--noheadings", "--separator", ":", "-o", "name,open"]),
+    host.run(["pgrep", "--exact", "thin_check"], { timeoutMs: 20_000 }),
   ]);
   if (checks.exitCode === 0) return "checking";
   if (devices.exitCode !== 0 || checks.exitCode !== 1) return "unknown";

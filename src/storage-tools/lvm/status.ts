@@ -1,7 +1,7 @@
 /** What the kernel knows about thin pools. Asking it takes no lock of LVM, and wakes no disk. */
 
 import type { Argv, Host, Reader } from "../../host/host.ts";
-import { isMissing, waitFor } from "../../host/run.ts";
+import { isMissing, type RunResult, waitFor } from "../../host/run.ts";
 import { deviceName, POOL_STATUS } from "./health.ts";
 import { findLv, type LvName, lvPath } from "./list.ts";
 import { END_USERS, LIST_HOLDERS, thinFailure } from "./programs.ts";
@@ -62,10 +62,23 @@ export async function hasSuspendedDevice(host: Reader): Promise<boolean> {
 }
 
 async function ask(host: Reader, argv: Argv): Promise<string> {
-  const result = await host.run(argv, { timeoutMs: 20_000 });
+  const result = await askAllDevices(host, argv);
   if (result.exitCode === 0 || isMissing(result)) return result.stdout;
   throw thinFailure(host.name, "dmsetup", result);
 }
+
+/**
+ * Runs a dmsetup command that names no device. It fails if any volume is deactivated while it goes through its list, as
+ * happens in every sync (docs/dev/facts/lvm-thin.md#listing-devices).
+ */
+export async function askAllDevices(host: Reader, argv: Argv): Promise<RunResult> {
+  for (let attempt = 1; ; attempt++) {
+    const result = await host.run(argv, { timeoutMs: 20_000 });
+    if (result.exitCode !== 1 || attempt === ATTEMPTS) return result;
+  }
+}
+
+const ATTEMPTS = 4;
 
 /** Names the devices of the node that keep a volume open, such as a RAID array that udev has assembled. */
 export async function describeHolders(host: Reader, lv: LvName): Promise<string> {

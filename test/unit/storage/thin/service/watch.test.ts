@@ -30,6 +30,23 @@ test("data and metadata cause an alert on either node long before anything is de
     expect([...ours(sim, "pve1"), ...ours(sim, "pve2")]).toHaveLength(2);
   }));
 
+test("volumes that vanish while dmsetup lists them do not keep the watch from making room", () =>
+  withReplica({}, async (sim) => {
+    const node = sim.node("pve1");
+    await takePoint(sim, "auto-20260101-0000");
+    const asked = new Map<string, number>();
+    sim.interceptors.push((line) => {
+      if (!/^pve1: dmsetup (?:status --target|info -c)/.test(line)) return undefined;
+      asked.set(line, (asked.get(line) ?? 0) + 1);
+      const hasVanished = (asked.get(line) ?? 0) % 2 === 1;
+      return hasVanished ? { exitCode: 1, stderr: "Device does not exist.\nCommand failed.\n" } : undefined;
+    });
+    fillThinPool(node, { data: 0.96 });
+    await sim.wait(3 * MINUTE);
+    expect(ours(sim, "pve1").join()).not.toContain("auto-");
+    expect((await whats(sim)).join()).toContain("restore points of guest 100");
+  }));
+
 test("points are given up before the base of the sync, the owner is told, and replication continues", () =>
   withReplica({}, async (sim) => {
     const node = sim.node("pve1");
