@@ -15,6 +15,7 @@ import { CONTAINER_TEMPLATE } from "../real/writing-guests.ts";
 import { allFindingsOn } from "../scenarios/findings.ts";
 import { readdress, siteOf } from "../scenarios/guest-lans.ts";
 import { until, untilWritable } from "../scenarios/lan-site.ts";
+import { thinSyncScript } from "../scenarios/thin-vm.ts";
 import {
   AT_HOME,
   CONTAINER,
@@ -52,9 +53,11 @@ async function pointsOf(hosts: DefaultHosts, guest: number, wanted: string): Pro
 }
 
 /** Runs the jobs of these guests at home now. */
-function sync(hosts: DefaultHosts, guests = AT_HOME): Promise<string> {
-  const command = isOnZfs(hosts) ? "pvesr run --id $id-0" : "tailmox copy --now $id-thin0";
-  return show(hosts, "first", `for id in ${guests.join(" ")}; do settle ${command}; done`);
+async function sync(hosts: DefaultHosts, guests = AT_HOME): Promise<string> {
+  if (isOnZfs(hosts))
+    return show(hosts, "first", `for id in ${guests.join(" ")}; do settle pvesr run --id $id-0; done`);
+  const runs = guests.map((guest) => show(hosts, "first", thinSyncScript(guest)));
+  return (await Promise.all(runs)).join("");
 }
 
 async function expectProtected(hosts: DefaultHosts, count: number): Promise<void> {
@@ -110,11 +113,17 @@ export async function changeGuests(hosts: DefaultHosts): Promise<void> {
   const [mode, resize] = isOnZfs(hosts)
     ? ["suspend", `pct resize ${FILES} mp0`]
     : ["snapshot", `qm resize ${WEB} virtio1`];
+  // Proxmox would wait 45 s for each disk, whose snapshot is marked as mounted.
+  const unmark = isOnZfs(hosts)
+    ? ""
+    : `for slot in rootfs mp0; do tune2fs -f -E clear_mmp $(disk ${FILES} $slot); done`;
 
   await show(
     hosts,
     "first",
-    `settle pct rollback ${FILES} own --start
+    `settle pct rollback ${FILES} own
+    ${unmark}
+    start ${FILES}
     settle ${resize} 40M
     settle qm set ${WEB} --virtio2 ${storageOf(hosts)}:0.015625
     settle vzdump ${FILES} --storage local --compress zstd --mode ${mode}`,
@@ -162,6 +171,7 @@ export async function recoverNewGuest(hosts: DefaultHosts): Promise<void> {
 export async function rebootAlone(hosts: DefaultHosts): Promise<void> {
   const { lab } = hosts;
   await write(hosts, "first", "alone");
+  await sh(hosts, "first", "tailmox config set alert-after 10s --yes");
   await lab.sh("hooks", ": >/root/told");
   await shutdownHost(lab.plan, lab.host("second"), 600_000);
   await until(lab, "hooks", "grep pve2 /root/told | grep -qE 'offline|unreachable'");
@@ -197,9 +207,9 @@ export async function returnElsewhere(hosts: DefaultHosts): Promise<void> {
   const before = await volumes();
   expect(await sync(hosts, [FILES])).toContain("another location");
   expect(await volumes()).toBe(before);
-  await sh(hosts, "first", RUN_TIMER);
-  // The monitor takes some minutes to read the finding, which must then last for two more.
-  await lab.sh("hooks", "until grep -q 'another location' /root/told; do sleep 2; done", 600_000);
+  // The monitor would read the finding only within ten minutes.
+  await sh(hosts, "first", `${RUN_TIMER}; systemctl restart tailmox-monitor-reader`);
+  await until(lab, "hooks", "grep -q 'another location' /root/told");
 
   await show(hosts, "first", "tailmox back pve2 --yes");
   await sync(hosts, [FILES]);

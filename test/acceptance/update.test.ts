@@ -12,7 +12,7 @@ import { newJob, runningOn, SMALL_DISK, succeeds, untilSaved } from "../scenario
 import { type Fixture, STARTABLE, startFixture } from "../scenarios/fixture.ts";
 import { until, untilWritable } from "../scenarios/lan-site.ts";
 import { DATA } from "../scenarios/replicas.ts";
-import { ThinVm } from "../scenarios/thin-vm.ts";
+import { ThinVm, thinSyncScript } from "../scenarios/thin-vm.ts";
 import { checksumOf, fillVolume } from "../scenarios/volumes.ts";
 import { WEBHOOK_SERVER } from "../scenarios/webhook-server.ts";
 import { buildCurrentPackage, buildEarlierPackage } from "./earlier-release.ts";
@@ -146,7 +146,7 @@ async function replicateBetweenReleases(lab: Fixture): Promise<void> {
   ] as const) {
     const written = await vm.write(home, 7, 1);
     // `replicate` would also bring the other node up to date.
-    await lab.sh(home, `tailmox copy --now ${vm.id}-thin0`);
+    await lab.sh(home, thinSyncScript(vm.id));
     expect(await vm.checksumsOf("replica", target)).toEqual(written);
   }
   expect(await lab.sh("pve1", "tailmox --version")).not.toBe(await lab.sh("pve2", "tailmox --version"));

@@ -108,9 +108,7 @@ export async function prepareDefaultHosts(
       await until(lab, host, "pvesm status | grep 'local-.* active'");
       await lab.sh(host, `set -e; ${guests[host]}`, 900_000);
     };
-    await Promise.all(HOSTS.map(prepare));
-    await lab.sh("hooks", WEBHOOK_SERVER);
-    await giveRelease(lab);
+    await Promise.all([...HOSTS.map(prepare), lab.sh("hooks", WEBHOOK_SERVER), giveRelease(lab)]);
     return await defaultHostsOf(lab);
   } catch (error) {
     await lab.close();

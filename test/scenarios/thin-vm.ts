@@ -1,8 +1,16 @@
+import { syncUnit } from "../../src/pve/replication/thin-jobs.ts";
 import { lateSchedule, makeBootable, succeeds } from "./failovers.ts";
 import { type Fixture, STARTABLE } from "./fixture.ts";
 
 /** The random data that both disks have together at first. */
 export const DATA_BYTES = 16 * 2 ** 20;
+
+/** A script that runs a guest's first job now. The unit is the guest's lock, without which a scheduled run could collide with it. */
+export function thinSyncScript(guest: number): string {
+  const unit = syncUnit(String(guest));
+  return `while systemctl -q is-active ${unit}; do sleep 1; done
+systemd-run --quiet --collect --pipe --unit ${unit} --setenv HOME=/root tailmox copy --now ${guest}-thin0`;
+}
 
 /** A running VM with two disks on real LVM-thin, which the test writes to. No scheduled sync runs, so the checksums of every version are known. */
 export class ThinVm {
