@@ -1,5 +1,6 @@
 import { afterAll, beforeAll, expect, test } from "bun:test";
 import { waitForVotes } from "../../lab/flows/cut-and-return.ts";
+import { COMPARE_UNIT } from "../../src/state/records/hold-units.ts";
 import { describeLab } from "../lab-only.ts";
 import { newJob, runningOn, SMALL_DISK, succeeds, untilSaved } from "../scenarios/failovers.ts";
 import { allFindingsOn } from "../scenarios/findings.ts";
@@ -39,6 +40,13 @@ ExecStart=ip route add ${MODEM} via ${GATEWAY}
 WantedBy=multi-user.target
 END
 systemctl enable --now rewire`;
+
+/** During the next boot only, the service that gives the router back to its node does not get to work. */
+const HOLD_RETURN = `touch /root/hold; install -D /dev/stdin /etc/systemd/system/${COMPARE_UNIT}.d/hold.conf <<END
+[Service]
+TimeoutStartSec=infinity
+ExecStartPre=sh -c 'mv /root/hold /run; while test -e /run/hold; do sleep 1; done'
+END`;
 
 /** The router is an unprivileged container. Each test continues where the previous one ended. */
 describeLab("a node behind its own router guest", () => {
@@ -132,6 +140,27 @@ describeLab("a node behind its own router guest", () => {
   });
 
   test("survives the next power failure too", survivePowerFailure);
+
+  test("a failed-over router starts at home, and returns, after a power failure just as the sites meet", async () => {
+    await lab.sh("pve1", `${HOLD_RETURN}\npvesr run --id 100-0 && zpool sync && sync`);
+    await cutPower(lab, ["pve1"]);
+    await waitForVotes(lab.plan, [lab.host("pve2")], { quorate: false, votes: 1 });
+    await succeeds(lab, "pve2", "failover pve1 100 --accept-risk node-is-off alive");
+    await switchOn(lab, ["pve1"]);
+    await untilWritable(lab, BOTH);
+    await until(lab, "pve1", "test -e /run/hold && test -e /etc/pve/nodes/pve2/lxc/100.conf && sync");
+
+    await cutPower(lab, ["pve1"]);
+    await switchOn(lab, ["pve1"]);
+
+    await untilWritable(lab, BOTH);
+    await until(lab, "pve2", "test -e /etc/pve/nodes/pve1/lxc/100.conf && ! lxc-ls --running | grep 100");
+    expect(await lab.sh("pve1", "journalctl -b -u tailmox-start-guests")).toContain("without its router");
+    expect((await lab.sh("pve1", "journalctl -b -u pve-container@100")).match(/Started /g)).toHaveLength(1);
+    await untilSaved(lab);
+    await untilSaved(lab, "pve1");
+    await lab.sh("pve1", "pvesr run --id 100-0");
+  });
 
   async function routerOn(node: string): Promise<string> {
     return (await lab.sh(node, "lxc-ls --running")).trim();
