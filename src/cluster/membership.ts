@@ -4,6 +4,7 @@ import type { Reader } from "../host/host.ts";
 import { TRY_PORTS } from "../host/programs.ts";
 import { unix } from "../host/unix-text.ts";
 import { MASTER_CONF } from "../pve/corosync/files.ts";
+import { askQuorum } from "../pve/corosync/runtime.ts";
 import {
   countGuests,
   countRunning,
@@ -11,7 +12,6 @@ import {
   membershipJson,
   readMembers,
 } from "../pve/membership.ts";
-import { readPvecmStatus } from "../pve/pvecm.ts";
 import type { ClusterNode, ClusterStatus, Membership } from "../pve/types.ts";
 import { isYoung } from "../state/records/created.ts";
 import { LAN_RECORD, movingTo } from "../state/records/lan-move.ts";
@@ -22,14 +22,14 @@ import { PLANNED_ABSENCE_FILE, parsePlannedAbsence } from "../state/records/plan
  * With `isMember`, corosync is asked while the files are read.
  *
  * Throws E_PVE_DOWN while /etc/pve is not mounted, because a missing corosync.conf proves nothing then. Throws
- * E_COMMAND_TIMEOUT if pvecm is late, because that does not mean that the quorum is lost.
+ * E_COMMAND_TIMEOUT if corosync is late, because that does not mean that the quorum is lost.
  */
 export async function readMembership(reader: Reader, { isMember = false } = {}): Promise<Membership> {
   const [members, conf, names, early] = await Promise.all([
     readMembers(reader),
     reader.text(MASTER_CONF),
     reader.list("/etc/pve"),
-    isMember && readPvecmStatus(reader),
+    isMember && askQuorum(reader),
   ]);
   if (!members) throw pveDown(reader.name);
   if (conf === undefined) {
@@ -39,7 +39,7 @@ export async function readMembership(reader: Reader, { isMember = false } = {}):
     const [guests, running] = await Promise.all([countGuests(reader), countRunning(reader)]);
     return { kind: "standalone", guests, running };
   }
-  const status = early === false ? await readPvecmStatus(reader) : early;
+  const status = early === false ? await askQuorum(reader) : early;
   const cluster = await withPlannedAbsence(reader, describeCluster(conf, members, status));
   const provisional = await isProvisional(reader, cluster);
   // An unreadable record counts as an unfinished move, which blocks joins. An error would also block `recover`.

@@ -104,7 +104,6 @@ const READING: (readonly string[])[] = [
   ["ping", "-n"],
   ["pve8to9"],
   ["pvecm", "nodes"],
-  ["pvecm", "status"],
   ["pvesh", "get"],
   ["pveversion"],
   ["pct", "status"],

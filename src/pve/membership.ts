@@ -4,7 +4,7 @@ import type { Reader } from "../host/host.ts";
 import { parseJson } from "../host/json.ts";
 import { firstLink, linkAddress, parseCorosyncConf, sharedIds } from "./corosync/conf.ts";
 import { MASTER_CONF } from "./corosync/files.ts";
-import { type PvecmStatus, sumVotes } from "./quorum.ts";
+import { type QuorumStatus, sumVotes } from "./quorum.ts";
 import type { ClusterStatus } from "./types.ts";
 
 /** Text that is safe to show on a terminal: it is short, and has no control characters. */
@@ -16,7 +16,7 @@ export const nodeName = z.string().regex(/^[a-zA-Z0-9](?:[a-zA-Z0-9-]{0,61}[a-zA
 export function describeCluster(
   confText: string,
   members: Members,
-  status: PvecmStatus | undefined,
+  status: QuorumStatus | undefined,
 ): ClusterStatus {
   const conf = parseCorosyncConf(confText);
   const nodes = [...(conf?.nodes ?? [])].sort((a, b) => a.id - b.id);

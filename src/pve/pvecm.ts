@@ -1,19 +1,15 @@
 import { UserError } from "../errors.ts";
 import { lastLines } from "../format.ts";
 import { advised } from "../host/advised.ts";
-import type { Argv, Host, Reader, Writer } from "../host/host.ts";
+import type { Argv, Host, Writer } from "../host/host.ts";
 import { type Failure, runOrThrow, waitFor } from "../host/run.ts";
 import { unix } from "../host/unix-text.ts";
-import { ask, PROXMOX_MS } from "./ask.ts";
+import { PROXMOX_MS } from "./ask.ts";
 import { linkAddress, parseCorosyncConf } from "./corosync/conf.ts";
 import { MASTER_CONF } from "./corosync/files.ts";
-import { type PvecmStatus, parsePvecmStatus, primaryOf } from "./quorum.ts";
+import { askQuorum } from "./corosync/runtime.ts";
+import { primaryOf, type QuorumStatus } from "./quorum.ts";
 import { sameName } from "./types.ts";
-
-/** Returns undefined if corosync is not running. Throws E_COMMAND_TIMEOUT, because a late answer is not a lost quorum. */
-export async function readPvecmStatus(reader: Reader): Promise<PvecmStatus | undefined> {
-  return parsePvecmStatus((await ask(reader, ["pvecm", "status"])).stdout);
-}
 
 /** Makes corosync expect this many votes, which gives a minority quorum. The caller must rule out a split brain. */
 export async function expectVotes(writer: Writer, votes: number, failure: Failure): Promise<void> {
@@ -115,7 +111,7 @@ export async function removeNode(remainingNode: Host, node: ListedNode): Promise
   const change = { what: `pvecm delnode ${node.name}`, undo: `tailmox up on ${node.name}` };
   await remainingNode.change(change, async (writer) => {
     if ((await listedAs(writer, node)) === undefined) return;
-    const status = await readPvecmStatus(writer);
+    const status = await askQuorum(writer);
     if (status && !status.quorate) await expectOne(writer, status, node.name);
     let lastError = "";
     // pmxcfs takes a few seconds to notice a new quorum.
@@ -147,7 +143,7 @@ async function listedAs(writer: Writer, { name, address }: ListedNode): Promise<
 }
 
 /** Forces quorum only in a cluster of two voters, where the node that goes is the only other partition. */
-async function expectOne(writer: Writer, status: PvecmStatus, node: string): Promise<void> {
+async function expectOne(writer: Writer, status: QuorumStatus, node: string): Promise<void> {
   const conf = parseCorosyncConf((await writer.text(MASTER_CONF)) ?? "");
   const ofPair = conf && primaryOf(conf.nodes, conf.qdevice) ? 3 : 2;
   if (status.expectedVotes !== ofPair || status.totalVotes !== 1) {

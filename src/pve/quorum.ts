@@ -1,8 +1,7 @@
 import { unix } from "../host/unix-text.ts";
 
-/** The quorum information that `pvecm status` and `corosync-quorumtool` print on a node whose corosync is running. */
-export interface PvecmStatus {
-  readonly clusterName: string;
+/** The quorum information that `corosync-quorumtool` prints on a node whose corosync is running. */
+export interface QuorumStatus {
   readonly quorate: boolean;
   readonly expectedVotes: number;
   readonly totalVotes: number;
@@ -26,7 +25,7 @@ export interface PvecmStatus {
  * Returns undefined if the text has no quorum section, because corosync is down or the host is standalone. The exit
  * status does not help, since 2 means both "standalone" and "not quorate" (docs/dev/facts/proxmox.md#cluster-status).
  */
-export function parsePvecmStatus(text: string): PvecmStatus | undefined {
+export function parseQuorum(text: string): QuorumStatus | undefined {
   const value = (label: string) =>
     text
       .split("\n")
@@ -47,7 +46,6 @@ export function parsePvecmStatus(text: string): PvecmStatus | undefined {
   // The QDevice is listed with the ID 0.
   const members = rows.filter(({ id }) => id > 0);
   return {
-    clusterName: value("Name") ?? "",
     quorate: quorate === "Yes",
     expectedVotes: expected,
     totalVotes: total,

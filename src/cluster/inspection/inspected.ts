@@ -6,7 +6,7 @@ import type { HomeLan } from "../../host/lan-fallback-file.ts";
 import type { KnetStats } from "../../pve/corosync/cmap.ts";
 import type { Firewall, FirewallFile } from "../../pve/firewall.ts";
 import type { GuestProcess } from "../../pve/guests/processes.ts";
-import type { PvecmStatus } from "../../pve/quorum.ts";
+import type { QuorumStatus } from "../../pve/quorum.ts";
 import type { FutureJob } from "../../pve/replication/future-jobs.ts";
 import type { ReplicationJob } from "../../pve/replication/jobs.ts";
 import type { FailedCopy, JobState, LateCopy, UntriedJob } from "../../pve/replication/state.ts";
@@ -80,7 +80,7 @@ export interface InspectedNode {
   /** The state of each unit, such as "active", "failed", "inactive" or "masked". */
   readonly units: ReadonlyMap<string, string>;
   /** This is undefined if corosync is not running. */
-  readonly quorum: PvecmStatus | undefined;
+  readonly quorum: QuorumStatus | undefined;
   /** The node IDs in the process group of pmxcfs. */
   readonly group: readonly number[] | undefined;
   /** Whether pmxcfs is running but no longer accepts changes. */

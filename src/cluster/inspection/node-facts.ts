@@ -16,7 +16,7 @@ import { parseGuestProcesses } from "../../pve/guests/processes.ts";
 import { stuckServices } from "../../pve/ha/stuck.ts";
 import { parseMembers } from "../../pve/membership.ts";
 import { hasFailedToWrite, hasLeftGroup, isRejoining, parseGroup, waitingMs } from "../../pve/pmxcfs.ts";
-import { parsePvecmStatus } from "../../pve/quorum.ts";
+import { parseQuorum } from "../../pve/quorum.ts";
 import { futureJobs } from "../../pve/replication/future-jobs.ts";
 import { jobsOf } from "../../pve/replication/jobs.ts";
 import {
@@ -117,7 +117,7 @@ export function factsOf(
     keyDigest: text("key")?.split(" ")[0],
     units: parseUnits([text("units"), text("networkUnit")].join("\n\n")),
     // The exit status is ignored, because it is 2 without quorum.
-    quorum: parsePvecmStatus(answer("quorum")?.stdout ?? ""),
+    quorum: parseQuorum(answer("quorum")?.stdout ?? ""),
     group: groupText === undefined ? undefined : parseGroup(groupText),
     hasGivenUp:
       hasFailedToWrite(journal ?? "") ||

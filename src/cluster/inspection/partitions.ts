@@ -3,7 +3,7 @@ import type { Host } from "../../host/host.ts";
 import { poll } from "../../host/run.ts";
 import { QUORUM_QUERY } from "../../pve/corosync/runtime.ts";
 import { listRunning } from "../../pve/membership.ts";
-import { type PvecmStatus, parsePvecmStatus } from "../../pve/quorum.ts";
+import { parseQuorum, type QuorumStatus } from "../../pve/quorum.ts";
 import type { Inspection } from "./inspect.ts";
 import type { InspectedNode } from "./inspected.ts";
 
@@ -22,7 +22,7 @@ export interface PartitionNode {
   readonly facts: InspectedNode;
   readonly shell: Host;
   /** Undefined if corosync is known not to be running. */
-  readonly quorum: PvecmStatus | undefined;
+  readonly quorum: QuorumStatus | undefined;
   /** The VMIDs of the guests that run on the node. */
   readonly running: readonly string[];
 }
@@ -62,7 +62,7 @@ function idsSeenBy({ facts, quorum }: PartitionNode): number[] {
  * The inspection may lack the answer of a busy node, which must not be mistaken for an isolated one. A busy corosync
  * refuses a query with the same message as a stopped one, so systemd is asked as well.
  */
-async function readQuorumPatiently(node: Host): Promise<PvecmStatus | undefined> {
+async function readQuorumPatiently(node: Host): Promise<QuorumStatus | undefined> {
   let lastError = "";
   const answer = await poll(30_000, 1_000, async () => {
     const [{ exitCode, stdout, stderr }, unit] = await Promise.all([
@@ -70,7 +70,7 @@ async function readQuorumPatiently(node: Host): Promise<PvecmStatus | undefined>
       node.run(["systemctl", "is-active", "corosync"], { timeoutMs: 15_000 }),
     ]);
     lastError = stderr.trim() || `corosync-quorumtool exited with status ${exitCode}`;
-    const status = parsePvecmStatus(stdout);
+    const status = parseQuorum(stdout);
     return status || /^(?:inactive|failed)$/.test(unit.stdout.trim()) ? { status } : undefined;
   });
   if (answer) return answer.status;

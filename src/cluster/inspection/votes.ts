@@ -1,6 +1,6 @@
 import { UserError } from "../../errors.ts";
 import { parseCorosyncConf, qdeviceAddress } from "../../pve/corosync/conf.ts";
-import { type PvecmStatus, primaryOf } from "../../pve/quorum.ts";
+import { primaryOf, type QuorumStatus } from "../../pve/quorum.ts";
 import { shutOutProblem } from "../removed-node.ts";
 import { type Spare, spareOf } from "../votes.ts";
 import { asRemoved, type InspectedCluster, type InspectedNode } from "./inspected.ts";
@@ -11,7 +11,7 @@ import { asRemoved, type InspectedCluster, type InspectedNode } from "./inspecte
  * Returns the votes as the quorate partition counts them, or undefined if no corosync answered. Some nodes notice a
  * membership change later than others, so the newest ring decides.
  */
-export function votesOf(facts: InspectedCluster): PvecmStatus | undefined {
+export function votesOf(facts: InspectedCluster): QuorumStatus | undefined {
   const known = facts.members.flatMap(({ quorum }) => quorum ?? []);
   const [newest] = known.sort(
     (a, b) =>
@@ -28,7 +28,7 @@ export function votesOf(facts: InspectedCluster): PvecmStatus | undefined {
  * corosync counts a failed node until the token and consensus timeouts have passed, which takes 22 s with the settings
  * of `tailmox up` (docs/dev/facts/corosync.md#outages). Its links already show the failure after 8 s.
  */
-function withoutDisconnected(votes: PvecmStatus, { members }: InspectedCluster): PvecmStatus {
+function withoutDisconnected(votes: QuorumStatus, { members }: InspectedCluster): QuorumStatus {
   const present = members.filter(({ id }) => votes.presentIds.includes(id));
   const disconnected = present.filter(({ id, silent }) => {
     const others = present.filter((other) => other.id !== id);
@@ -51,19 +51,19 @@ function withoutDisconnected(votes: PvecmStatus, { members }: InspectedCluster):
  * A ring ID is the lowest node ID, a dot, and a hexadecimal sequence number that only grows
  * (docs/dev/facts/corosync.md#ring-and-node-ids).
  */
-function ringNumber({ ringId }: PvecmStatus): number {
+function ringNumber({ ringId }: QuorumStatus): number {
   return Number.parseInt(ringId.split(".")[1] ?? "0", 16);
 }
 
 /** Returns how many votes can be lost without losing quorum. A negative number is how many are missing. */
-export function spareVotes({ quorate, totalVotes, neededVotes }: PvecmStatus): number {
+export function spareVotes({ quorate, totalVotes, neededVotes }: QuorumStatus): number {
   const spare = totalVotes - neededVotes;
   // Quorum does not follow from the count alone if there is a tie-breaker, or if wait_for_all is set.
   return quorate ? Math.max(0, spare) : Math.min(-1, spare);
 }
 
 /** Returns which nodes may fail without costing the quorum. */
-export function whoMayFail(facts: InspectedCluster, { presentIds, votes, neededVotes }: PvecmStatus): Spare {
+export function whoMayFail(facts: InspectedCluster, { presentIds, votes, neededVotes }: QuorumStatus): Spare {
   const names = new Map(facts.members.map(({ id, name }) => [id, name]));
   const qdevice = qdeviceHost(facts) ?? "the QDevice";
   const present = [...presentIds, ...(votes.get(0) ? [0] : [])];

@@ -16,11 +16,11 @@ import {
 } from "../../pve/corosync/conf.ts";
 import { LOCAL_CONF, MASTER_CONF } from "../../pve/corosync/files.ts";
 import { openCorosyncConfig } from "../../pve/corosync/publish.ts";
-import { readLoadedVersion, resumeQdevice } from "../../pve/corosync/runtime.ts";
+import { askQuorum, readLoadedVersion, resumeQdevice } from "../../pve/corosync/runtime.ts";
 import { untilWritable } from "../../pve/files/probes.ts";
 import { withHaDisarmed } from "../../pve/ha/disarm.ts";
 import { isOnline } from "../../pve/membership.ts";
-import { expectVotes, readPvecmStatus } from "../../pve/pvecm.ts";
+import { expectVotes } from "../../pve/pvecm.ts";
 import { primaryOf } from "../../pve/quorum.ts";
 import { type ClusterNode, sameName } from "../../pve/types.ts";
 import type { ReachNode } from "../steps/node-names.ts";
@@ -193,7 +193,7 @@ async function replaceNodeEntry(
 
 /** In a two-node cluster, the other node needs `pvecm expected 1`. That is safe, because corosync is stopped here. */
 async function lowerExpectedVotes(lockNode: Host): Promise<void> {
-  const status = await readPvecmStatus(lockNode);
+  const status = await askQuorum(lockNode);
   if (!status || status.quorate || status.totalVotes !== 1 || status.expectedVotes !== 2) return;
   const change = { what: "pvecm expected 1", undo: "pvecm expected 2" };
   await lockNode.change(change, async (writer) => {

@@ -1,5 +1,6 @@
 import type { Host, Reader, Writer } from "../../host/host.ts";
-import { type PvecmStatus, parsePvecmStatus } from "../quorum.ts";
+import { ask } from "../ask.ts";
+import { parseQuorum, type QuorumStatus } from "../quorum.ts";
 import { type Cmap, type KnetStats, knetStats, parseCmap } from "./cmap.ts";
 import { parseCorosyncConf } from "./conf.ts";
 import { LOCAL_CONF } from "./files.ts";
@@ -15,8 +16,13 @@ export const QUORUM_QUERY = ["corosync-quorumtool", "-siH"] as const;
 export const STATS_QUERY = ["corosync-cmapctl", "-m", "stats"] as const;
 
 /** Returns undefined if corosync does not answer. */
-export async function readQuorum(node: Runner): Promise<PvecmStatus | undefined> {
-  return parsePvecmStatus((await node.run(QUORUM_QUERY, { timeoutMs: TIMEOUT_MS })).stdout);
+export async function readQuorum(node: Runner): Promise<QuorumStatus | undefined> {
+  return parseQuorum((await node.run(QUORUM_QUERY, { timeoutMs: TIMEOUT_MS })).stdout);
+}
+
+/** Returns undefined if corosync is not running. Throws E_COMMAND_TIMEOUT, because a late answer is not a lost quorum. */
+export async function askQuorum(node: Reader): Promise<QuorumStatus | undefined> {
+  return parseQuorum((await ask(node, QUORUM_QUERY)).stdout);
 }
 
 /** Returns false if corosync does not answer. */

@@ -22,10 +22,10 @@ function quorumStatus(node: SimNode): string {
   return `${lines.join("\n")}\n`;
 }
 
-function printStatus(node: SimNode, head = ""): string {
+function printStatus(node: SimNode): string {
   if (node.stopped.has("corosync")) throw new Exit("Cannot initialize CMAP service", 2);
-  if (node.isQuorate) return head + quorumStatus(node);
-  throw new Exit("", 2, head + quorumStatus(node));
+  if (node.isQuorate) return quorumStatus(node);
+  throw new Exit("", 2, quorumStatus(node));
 }
 
 function setExpected(node: SimNode, votes: number): string {
@@ -60,10 +60,8 @@ function totemAtStart(node: SimNode): string {
 export const programs: Record<string, Program> = {
   "corosync-quorumtool": ({ node, args: [flag, votes] }) =>
     flag === "-e" ? setExpected(node, Number(votes)) : printStatus(node),
-  pvecm({ node, args: [verb, votes] }) {
-    if (verb === "expected") return setExpected(node, Number(votes));
-    return verb === "status" ? printStatus(node, "Name:             tailmox\n") : undefined;
-  },
+  pvecm: ({ node, args: [verb, votes] }) =>
+    verb === "expected" ? setExpected(node, Number(votes)) : undefined,
   "corosync-cmapctl"({ node, args }) {
     if (args[0] === "-m") return linkStatistics(node);
     if (args[0] === "totem.") return totemAtStart(node);

@@ -27,7 +27,7 @@ import { parseMembers } from "../../../src/pve/membership.ts";
 import { parsePublishedAddress, parsePveVersion } from "../../../src/pve/node.ts";
 import { parseGroup, waitingMs } from "../../../src/pve/pmxcfs.ts";
 import { readJoinOutput } from "../../../src/pve/pvecm.ts";
-import { parsePvecmStatus } from "../../../src/pve/quorum.ts";
+import { parseQuorum } from "../../../src/pve/quorum.ts";
 import { inFstab, inStorages } from "../../../src/pve/remote-servers.ts";
 import { longestPauseMs, scheduleError } from "../../../src/pve/replication/schedule.ts";
 import { failedCopies, lateCopies } from "../../../src/pve/replication/state.ts";
@@ -85,7 +85,7 @@ export const PARSERS: Readonly<Record<string, readonly [sample: string, read: (t
   ],
   "pvecm status": [
     "Name:  x\nQuorate:  Yes\nExpected votes:  2\nTotal votes: 2\n0x00000001   1 x\n",
-    parsePvecmStatus,
+    parseQuorum,
   ],
   "pvecm add": [
     "* error\nwaiting for quorum...OK\nAn error occurred on the cluster node: x\nno error: x\nsuccessfully added node 'pve2' to cluster.\n",

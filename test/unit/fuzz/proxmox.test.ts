@@ -9,7 +9,7 @@ import { macsOf, parseGuestConfig } from "../../../src/pve/guests/config.ts";
 import { describeCluster, parseMembers } from "../../../src/pve/membership.ts";
 import { parsePublishedAddress } from "../../../src/pve/node.ts";
 import { readJoinOutput } from "../../../src/pve/pvecm.ts";
-import { parsePvecmStatus } from "../../../src/pve/quorum.ts";
+import { parseQuorum } from "../../../src/pve/quorum.ts";
 import { daysLeft } from "../../../src/pve/web-certificate.ts";
 import { CREATED_STATE } from "../../../src/state/records/created.ts";
 import { ownConfig } from "../membership/import/samples.ts";
@@ -46,7 +46,7 @@ test(".members, however damaged, is read whole or not at all, and never quorate 
 test("pvecm status, however damaged, is quorate only where it says so, with figures", async () => {
   await fc.assert(
     fc.property(anyText(STATUS), (text) => {
-      const status = parsePvecmStatus(text);
+      const status = parseQuorum(text);
       if (!status) return;
       if (status.quorate) expect(text).toMatch(/Quorate:\s+Yes/);
       expect([status.expectedVotes, status.totalVotes].every(Number.isInteger)).toBe(true);

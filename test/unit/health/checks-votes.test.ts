@@ -2,7 +2,7 @@ import { expect, test } from "bun:test";
 import type { InspectedCluster, InspectedNode } from "../../../src/cluster/inspection/inspected.ts";
 import { diagnose } from "../../../src/health/diagnose.ts";
 import { doctorLines } from "../../../src/health/report.ts";
-import { parsePvecmStatus } from "../../../src/pve/quorum.ts";
+import { parseQuorum } from "../../../src/pve/quorum.ts";
 import { clusterOf, confOf, OFF } from "./cluster-of.ts";
 
 const find = (...args: Parameters<typeof clusterOf>) => diagnose(clusterOf(...args));
@@ -21,7 +21,7 @@ test("a third vote that does not arrive is a danger, on all members or on one", 
 });
 
 test("votes decide, and not how many nodes are there: three of four with the third vote are enough", () => {
-  const quorum = parsePvecmStatus(`Ring ID:          1.8d4
+  const quorum = parseQuorum(`Ring ID:          1.8d4
 Quorate:          Yes
 Expected votes:   4
 Total votes:      3
@@ -43,7 +43,7 @@ test("a third vote that has given up one of two members is a danger while both a
     .concat("quorum {\n  device {\n    net {\n      host: 100.64.0.9\n    }\n  }\n}\n");
   // As corosync-quorumtool -siH shows it: the vote counts on pve1 alone.
   const seenBy = (local: 1 | 2) =>
-    parsePvecmStatus(`Ring ID:          1.3a
+    parseQuorum(`Ring ID:          1.3a
 Quorate:          Yes
 Expected votes:   3
 Total votes:      ${local === 1 ? 3 : 2}

@@ -72,7 +72,6 @@ function healthy(name: string, id: number): InspectedNode {
 /** What corosync says on a member that sees these. */
 export function votes(presentIds: readonly number[], ringId = "1.5"): InspectedNode["quorum"] {
   return {
-    clusterName: "",
     quorate: presentIds.length >= 2,
     expectedVotes: 3,
     totalVotes: presentIds.length,

@@ -116,7 +116,7 @@ describe("the gate", () => {
       const text = await readFile(join(folder, "log"), "utf8");
       expect(text.match(/Connection closed/g)).toHaveLength(3);
       expect(text).not.toContain("736563726574");
-      await host.run(["pvecm", "status"]);
+      await host.run(["corosync-quorumtool", "-siH"]);
       expect(await readFile(join(folder, "log"), "utf8")).toContain("736563726574");
     }));
 

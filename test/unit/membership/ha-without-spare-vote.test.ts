@@ -54,7 +54,7 @@ function member({ nodes, resources, offline, qdevice = false }: Setup): Host {
       pveversion: "pve-manager/9.1.2/9d436f37a0ac4172 (running kernel: 6.17.2-1-pve)\n",
       "uname -n": "pve1\n",
       "ha-manager status": "quorum OK\nmaster pve1 (active, now)\n",
-      "pvecm status": `Quorate:          Yes\nExpected votes:   ${nodes + extra}\nTotal votes:      ${online.length + extra}\n${rows.join("")}`,
+      "corosync-quorumtool -siH": `Quorate:          Yes\nExpected votes:   ${nodes + extra}\nTotal votes:      ${online.length + extra}\n${rows.join("")}`,
     },
   );
   return openHost(transport, closedGate, noJournal, {

@@ -24,7 +24,7 @@ function five(noted?: string, files: Readonly<Record<string, string>> = {}) {
       ...files,
     },
     {
-      "pvecm status": `Quorate:          Yes\nExpected votes:   5\nTotal votes:      5\n${rows.join("")}`,
+      "corosync-quorumtool -siH": `Quorate:          Yes\nExpected votes:   5\nTotal votes:      5\n${rows.join("")}`,
       "uname -n": "pve1",
     },
   );

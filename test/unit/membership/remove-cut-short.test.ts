@@ -98,7 +98,7 @@ function cluster(first = conf(1, 2), locked: (files: Map<string, string>) => voi
   const answers = {
     pveversion: "pve-manager/9.1.2/9d436f37a0ac4172 (running kernel: 6.17.2-1-pve)\n",
     "uname -n": "pve1\n",
-    "pvecm status": first.includes("pve2") ? status("No", 2) : status("Yes", 1),
+    "corosync-quorumtool -siH": first.includes("pve2") ? status("No", 2) : status("Yes", 1),
     "pvesh get /nodes/pve1/storage/nas": '[{"volid": "nas:200/vm-200-disk-0.raw"}]',
     "pvesh get": "[]",
     "systemctl show": "",
@@ -110,7 +110,7 @@ function cluster(first = conf(1, 2), locked: (files: Map<string, string>) => voi
   };
   return fakeHost({ ...FILES, "/etc/pve/corosync.conf": first }, answers, (line, files, now) => {
     if (line.includes("--unit=tailmox-join-lock")) locked(files);
-    if (line.startsWith("pvecm expected")) now["pvecm status"] = status("Yes", 1);
+    if (line.startsWith("pvecm expected")) now["corosync-quorumtool -siH"] = status("Yes", 1);
     if (line === "pvecm delnode pve2") files.set("/etc/pve/corosync.conf", conf(1));
     if (line.startsWith("flock ")) {
       const keys = files.get("/etc/pve/priv/authorized_keys") ?? "";

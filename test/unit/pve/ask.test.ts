@@ -25,7 +25,7 @@ test("a status that is late is no lost quorum, and a version that is late no oth
       "/etc/pve/.members": '{"nodename": "pve1", "version": 3}',
       "/etc/pve/corosync.conf": "totem {\n cluster_name: tailmox\n}\n",
     },
-    { "pvecm status": LATE, pveversion: LATE, "uname -n": "pve1\n" },
+    { "corosync-quorumtool -siH": LATE, pveversion: LATE, "uname -n": "pve1\n" },
   );
   await expect(readMembership(transport)).rejects.toMatchObject({ code: "E_COMMAND_TIMEOUT" });
   await expect(readLocalNode(transport)).rejects.toMatchObject({ code: "E_COMMAND_TIMEOUT" });

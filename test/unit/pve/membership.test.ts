@@ -3,7 +3,7 @@ import { readMembership } from "../../../src/cluster/membership.ts";
 import { awayIn } from "../../../src/cluster/planned-absence.ts";
 import { parseCorosyncConf } from "../../../src/pve/corosync/conf.ts";
 import { describeCluster, parseMembers } from "../../../src/pve/membership.ts";
-import { parsePvecmStatus } from "../../../src/pve/quorum.ts";
+import { parseQuorum } from "../../../src/pve/quorum.ts";
 import { PLANNED_ABSENCE_FILE } from "../../../src/state/records/planned-absence.ts";
 import { RELEASES, recorded, recordedHost } from "../../recordings/recorded.ts";
 
@@ -48,9 +48,9 @@ describe.each(RELEASES)("the place of a host with %s", (release) => {
       cluster: { qdevice: true, expectedVotes: 3, presentVotes: 3, members: [pve(1), pve(2)] },
     });
     const text = recorded(`${release}/third-vote`, "corosync-quorumtool -siH").stdout;
-    expect(parsePvecmStatus(text)).toMatchObject({ presentIds: [10, 20], device: "A,V,NMW" });
+    expect(parseQuorum(text)).toMatchObject({ presentIds: [10, 20], device: "A,V,NMW" });
     // Neither was recorded: the host with the vote is away, and corosync-qdevice does not run.
-    const other = (words: string) => parsePvecmStatus(text.replaceAll("A,V,NMW", words))?.device;
+    const other = (words: string) => parseQuorum(text.replaceAll("A,V,NMW", words))?.device;
     expect(["NA,NV,NMW", "NR"].map(other)).toEqual(["NA,NV,NMW", "NR"]);
   });
 
@@ -83,7 +83,7 @@ describe.each(RELEASES)("the place of a host with %s", (release) => {
 
   test("while corosync is down it is still a node, with no votes present", async () => {
     const status = recorded(`${release}/no-quorum`, "pvecm status ~corosync-down").stdout;
-    expect(parsePvecmStatus(status)).toBeUndefined();
+    expect(parseQuorum(status)).toBeUndefined();
     const conf = await recordedHost(`${release}/three-members`).text("/etc/pve/corosync.conf");
     const members = parseMembers('{"nodename": "pve1", "version": 1}');
     expect(members && describeCluster(conf ?? "", members, undefined)).toMatchObject({

@@ -14,7 +14,7 @@ const pve2 = { name: "pve2", address: "100.64.0.2" };
 const pve3 = { name: "pve3", address: "100.64.0.3" };
 
 function member(pvecmStatus: string) {
-  const fake = fakeHost({ "/etc/pve/corosync.conf": CONF }, { "pvecm status": pvecmStatus });
+  const fake = fakeHost({ "/etc/pve/corosync.conf": CONF }, { "corosync-quorumtool -siH": pvecmStatus });
   return { fake, host: openHost(fake.transport, openGate(noJournal), noJournal) };
 }
 

@@ -11,7 +11,7 @@ import {
   readPublishedAddress,
 } from "../../../src/pve/node.ts";
 import { readJoinOutput } from "../../../src/pve/pvecm.ts";
-import { parsePvecmStatus } from "../../../src/pve/quorum.ts";
+import { parseQuorum } from "../../../src/pve/quorum.ts";
 import { RELEASES, recorded, recordedHost } from "../../recordings/recorded.ts";
 
 const VERSIONS = { pve8: "8.4.21", pve9: "9.2.11" } as const;
@@ -94,7 +94,7 @@ test("no text of a Proxmox tool makes a parser throw", async () => {
       fc.oneof(fc.string({ unit: "binary" }), fc.json(), torn(status), torn(conf), torn(members)),
       (text) => {
         parsePveVersion(text);
-        parsePvecmStatus(text);
+        parseQuorum(text);
         parseCorosyncConf(text);
         parseMembers(text);
         readJoinOutput(text, text);

@@ -198,9 +198,7 @@ test("a second vote that is in corosync.conf, but is not counted, is not reporte
   simulate({ ...PAIR, primary: "pve1" }, async (sim) => {
     const stdout =
       "Quorate: Yes\nExpected votes: 2\nTotal votes: 2\n0x00000001 1 100.64.0.1\n0x00000002 1 100.64.0.2 (local)\n";
-    sim.interceptors.push((line) =>
-      /^pve2: (?:corosync-quorumtool|pvecm status)/.test(line) ? { stdout } : undefined,
-    );
+    sim.interceptors.push((line) => (/^pve2: corosync-quorumtool/.test(line) ? { stdout } : undefined));
     expect(await runSetup(sim, { skip: only() })).toMatchObject({ "primary-site": "waiting" });
     sim.interceptors.pop();
     expect(await runSetup(sim, { skip: only() })).toMatchObject({ "primary-site": "done" });

@@ -56,7 +56,7 @@ function shellOn(name: string, cluster: ClusterStatus, ran: string[] = []): Host
       "/etc/pve/corosync.conf": conf,
       "/etc/pve/.members": JSON.stringify({ nodename: name, version: 1, cluster: status, nodelist: list }),
     },
-    { "pvecm status": "Quorate:          Yes\n" },
+    { "corosync-quorumtool -siH": "Quorate:          Yes\n" },
   );
   const run: typeof transport.run = (argv, options) => {
     ran.push(argv.join(" "));

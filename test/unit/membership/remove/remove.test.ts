@@ -88,7 +88,7 @@ function remove(options: RemoveOptions, answers: Answers = {}, plan: string[] = 
     {
       pveversion: "pve-manager/9.1.2/9d436f37a0ac4172 (running kernel: 6.17.2-1-pve)\n",
       "uname -n": "pve1\n",
-      "pvecm status":
+      "corosync-quorumtool -siH":
         "Quorate:          No\nExpected votes:   2\nTotal votes:      1\n0x00000001          1 100.64.0.1 (local)\n",
       ping: "",
       "ssh-keyscan": "",

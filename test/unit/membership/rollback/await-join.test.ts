@@ -92,7 +92,7 @@ describe("a single node has its quorum back, and the next run joins it,", () => 
         joins.isCorosyncBlocked = true;
         const isSilent = () => !sim.node("pve2").isStandalone && !sim.node("pve2").stopped.has("corosync");
         sim.interceptors.unshift((line) =>
-          line.startsWith("pve1: pvecm status") && isSilent() ? { timedOut: true } : undefined,
+          line.startsWith("pve1: corosync-quorumtool -siH") && isSilent() ? { timedOut: true } : undefined,
         );
         expect(await codeOf(join(sim))).toBe("E_JOIN_TIMEOUT");
         sim.interceptors.shift();

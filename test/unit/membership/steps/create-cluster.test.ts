@@ -17,7 +17,7 @@ const BOTH_GROUPS = group("pve_dcdb_v1") + group("pve_kvstore_v1");
 function create(works: boolean, answers: Answers = {}) {
   const fake = fakeHost(
     { "/etc/pve/.members": '{"nodename": "pve1", "version": 1}' },
-    { "pvecm status": STATUS, "corosync-cpgtool": BOTH_GROUPS, ...answers },
+    { "corosync-quorumtool -siH": STATUS, "corosync-cpgtool": BOTH_GROUPS, ...answers },
     (line, files) => {
       if (works && line.includes("pvecm create")) files.set("/etc/pve/corosync.conf", CONF);
       return undefined;

@@ -43,7 +43,7 @@ function lone(more: Record<string, string> = {}, broken = false): FakeHost {
     ...more,
   };
   const answers = {
-    "pvecm status": QUORATE,
+    "corosync-quorumtool -siH": QUORATE,
     "systemctl show": "ActiveState=inactive\n",
     "pvesh get": "{}",
   };

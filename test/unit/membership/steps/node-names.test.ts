@@ -23,7 +23,7 @@ const own = {
 };
 
 test("after a join, every reachable node has all names, and the lock is released", async () => {
-  const here = fakeHost(own, { "pvecm status": "" });
+  const here = fakeHost(own, { "corosync-quorumtool -siH": "" });
   const founder = fakeHost({ "/etc/hosts": block("100.64.0.1 pve1.ts.net pve1") }, {});
   const byHand = fakeHost({ "/etc/hosts": "192.168.1.3 pve3\n" }, {});
   const open = ({ transport }: typeof here) => openHost(transport, openGate(noJournal), noJournal);

@@ -98,14 +98,14 @@ function cluster({ present = [1, 2], conf = confOf(4) } = {}): World {
   const quiet = { "systemctl show": "", "uname -n": "pve1\n" };
   const one = fakeHost(
     files,
-    { ...quiet, "pvecm status": status, "corosync-cmapctl": version(confOf(4)) },
+    { ...quiet, "corosync-quorumtool -siH": status, "corosync-cmapctl": version(confOf(4)) },
     (_, held, answers) => {
       answers["corosync-cmapctl"] = version(held.get(MASTER));
       return undefined;
     },
   );
   const two: FakeHost = { changes: [], transport: { ...one.transport, name: "pve2" } };
-  const here = fakeHost(files, { ...quiet, "pvecm status": "" }, (line, held) => {
+  const here = fakeHost(files, { ...quiet, "corosync-quorumtool -siH": "" }, (line, held) => {
     if (line === "systemctl start corosync") held.set(MASTER, held.get(CONF) ?? "");
     return undefined;
   });

@@ -70,7 +70,7 @@ const enrolled = () =>
       if (!line.includes("-- pvecm create")) return undefined;
       files.set("/etc/pve/corosync.conf", CONF);
       files.set("/etc/pve/.members", MEMBERS);
-      answers["pvecm status"] = QUORATE;
+      answers["corosync-quorumtool -siH"] = QUORATE;
       return undefined;
     },
   );
@@ -245,7 +245,7 @@ test("up verifies the cluster even if it has nothing to change", async () => {
     ...host.transport,
     run: async (argv, options) => {
       const result = await host.transport.run(argv, options);
-      return argv.join(" ") === "pvecm status" ? { ...result, stdout } : result;
+      return argv.join(" ") === "corosync-quorumtool -siH" ? { ...result, stdout } : result;
     },
   };
   await transport.write("/etc/pve/.members", MEMBERS.replace('"quorate": 1', '"quorate": 0'), 0o400);

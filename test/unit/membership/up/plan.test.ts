@@ -125,11 +125,11 @@ function world(start: Start): World {
   const publishes = (address = "") =>
     `resolved node name 'pve2' to '${address}' for default node IP address\n`;
   const first = { journalctl: publishes(published), stat: start.hasKey ? "256\n" : "0\n", "pvesh get": "{}" };
-  const fake = fakeHost(files, { ...first, "pvecm status": "" }, (line, held, answers) => {
+  const fake = fakeHost(files, { ...first, "corosync-quorumtool -siH": "" }, (line, held, answers) => {
     if (line === "systemctl restart pve-cluster")
       answers.journalctl = publishes(resolveIn(held.get("/etc/hosts") ?? "", "pve2")[0]);
     if (line === "corosync-keygen") answers.stat = "256\n";
-    if (line.startsWith("quorum ")) answers["pvecm status"] = `${line.slice(7)}\n`;
+    if (line.startsWith("quorum ")) answers["corosync-quorumtool -siH"] = `${line.slice(7)}\n`;
     return undefined;
   });
   const names = isKnownThere ? editHosts("", namesOfAll({ ...PVE1, dnsName: "" }, [PVE1, PVE2])) : "";

@@ -147,5 +147,5 @@ test("whichever command fails, a founder completes its cluster", () =>
       expectCluster(sim, "pve1");
       expect(sim.node("pve1").read(MASTER_CONF)).toMatch(TOKEN);
     },
-    { always: /^keeps .*pvecm status/ },
+    { always: /^keeps .*corosync-quorumtool -siH/ },
   ));

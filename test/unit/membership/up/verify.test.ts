@@ -52,7 +52,7 @@ function recorded(): { lines: string[]; progress: Progress } {
 
 describe("verify", () => {
   test("writes a file, reads it on the connected nodes, and removes it", async () => {
-    const here = fakeHost(FILES, { "pvecm status": STATUS });
+    const here = fakeHost(FILES, { "corosync-quorumtool -siH": STATUS });
     const met = [
       known("pve1", "100.64.0.1"),
       known("pve2", "100.64.0.2", { contact: { ...known("", "").contact, shell: sees(here, "pve2") } }),
@@ -68,7 +68,7 @@ describe("verify", () => {
   });
 
   test("warns that the command may hang if /etc/pve cannot be written", async () => {
-    const here = fakeHost(FILES, { "pvecm status": STATUS });
+    const here = fakeHost(FILES, { "corosync-quorumtool -siH": STATUS });
     const write = () => Promise.reject(new Error("no answer after 30 s"));
     const stuck = openHost({ ...here.transport, write }, openGate(noJournal), noJournal);
     const met = [
@@ -83,7 +83,7 @@ describe("verify", () => {
   });
 
   test("writes nothing where nothing was changed", async () => {
-    const here = fakeHost(FILES, { "pvecm status": STATUS });
+    const here = fakeHost(FILES, { "corosync-quorumtool -siH": STATUS });
     const shell = sees(here, "pve1");
     const met = [known("pve1", "100.64.0.1", { contact: { ...known("", "").contact, shell } })];
     const spec = { self: { name: "pve3", address: "100.64.0.3" }, known: met, changed: false };
