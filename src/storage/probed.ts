@@ -129,16 +129,23 @@ export function withReplicas<Node extends NodeFacts>(
   return { ...node, datasets: new Map([...(node.datasets ?? []), ...sent]) };
 }
 
-/** The guest's disks in a node's ZFS storages that were never replicated, and that its present settings do not name. */
+/**
+ * The guest's disks on a node that its present settings do not name. An old replica is not among them, and on ZFS any volume
+ * that has been synced may be one.
+ */
 export function unnamedDisks(
   storages: readonly Section[],
   node: NodeFacts,
   { id, disks }: GuestSetup,
 ): string[] {
   const pools = storages.map((storage) => setting(storage, "pool"));
-  return [...(node.datasets ?? [])]
-    .flatMap(([name, { syncedMs }]) => (syncedMs === 0 && DISK.exec(name)?.[1] === id ? name : []))
-    .filter((name) => pools.includes(dirname(name)) && !disks.some(({ dataset }) => dataset === name));
+  const onZfs = [...(node.datasets ?? [])].flatMap(([name, { syncedMs }]) =>
+    syncedMs === 0 && pools.includes(dirname(name)) ? name : [],
+  );
+  const onThin = thinFactsOf(storages, node)?.node.volumes.keys() ?? [];
+  return [...onZfs, ...onThin].filter(
+    (name) => DISK.exec(name)?.[1] === id && !disks.some(({ dataset }) => dataset === name),
+  );
 }
 
 const DISK = /\/(?:vm|subvol)-(\d+)-disk-\d+$/;

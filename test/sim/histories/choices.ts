@@ -113,13 +113,19 @@ export class Choices {
     this.sim.log.push(`-- (the history of ${id} is now that of the ${what} on ${node.name})`);
   }
 
-  /** Chooses the disk that a database names for the guest, as plain Proxmox does when that database survives. */
+  /**
+   * Chooses the disk that a database names for the guest, as plain Proxmox does when that database survives. An instance
+   * that already runs on that node continues with the disk that it has open, until it is restarted.
+   */
   chooseAsIn(db: Database, id: string, mayLose: boolean, by = "surviving configuration"): void {
     const { node, path = "" } = db.guests.get(id) ?? {};
     const name = /^(?:scsi0|rootfs): local-\w+:([\w-]+)/m.exec(db.files.get(path) ?? "")?.[1];
     const volumes = node === undefined ? [] : [...this.sim.node(node).volumes];
     const tip = volumes.find(([one]) => basename(one) === name)?.[1].data.at(-1);
-    this.chooseTip(id, `${by} on ${node}`, tip, mayLose);
+    const running = node === undefined ? undefined : this.sim.node(node).running.get(id)?.[0]?.data.at(-1);
+    const runsOnOther = tip !== undefined && running !== undefined && running !== tip;
+    if (runsOnOther) this.chooseTip(id, `instance that runs on ${node}`, running, mayLose);
+    this.chooseTip(id, `${by} on ${node}`, tip, mayLose || runsOnOther);
   }
 
   private chooseTip(id: string, what: string, tip: string | undefined, mayLose: boolean): void {

@@ -1,8 +1,12 @@
 import { expect, test } from "bun:test";
 import { diagnoseCluster } from "../../../src/health/doctor.ts";
+import { editFailovers } from "../../../src/state/records/failover-file.ts";
+import type { FailoverRecord } from "../../../src/state/records/failovers.ts";
 import { play } from "../../sim/histories/play.ts";
+import { historyOf } from "../../sim/histories/seeds.ts";
 import { migrateGuest } from "../../sim/programs/guests.ts";
 import { type Simulator, simulate } from "../../sim/simulator.ts";
+import { allocate } from "../../sim/storages.ts";
 import { addEquipped, bringBack, failOverFrom, LEFT_DISK, VM } from "../migrate/failed-over.ts";
 import { editConfig, scenario } from "../migrate/simulated.ts";
 
@@ -53,4 +57,26 @@ test("a disk that waits for its failback is reported only as left out", () =>
     await bringBack(sim);
     await migrateGuest(sim.node("pve2"), "100", sim.node("pve1"), true);
     expect(await diskFindings(sim)).toEqual(["left-out"]);
+  }));
+
+test("on LVM-thin, a restored config.db that names the former disk of a running guest is reported", async () => {
+  const { log } = await play({ ...(await historyOf(62696)), storage: "thin" });
+  expect(log.join()).toContain(
+    "(doctor) disk-unattached: the configuration of guest 101 does not name local-lvm:vm-101-disk-1 on pve1",
+  );
+});
+
+test("on LVM-thin, a disk that is saved data under its own name is not reported", () =>
+  simulate({ storage: "thin" }, async (sim) => {
+    await sim.addGuest("100", { replicas: ["pve2"] });
+    expect(await diskFindings(sim)).toEqual([]);
+    const volid = "local-lvm:vm-100-disk-1";
+    allocate(sim.node("pve1"), volid, { data: ["empty"], snapshots: [] });
+    expect(await diskFindings(sim)).toEqual(["disk-unattached"]);
+    const record: FailoverRecord = {
+      ...{ guest: "100", fromNode: "pve1", serviceNode: "pve2", takenMs: 1_000, copiedMs: 0 },
+      ...{ cause: "failover", stage: "closed", pools: [], jobs: [], savedDisks: [], oldDisks: [volid] },
+    };
+    await sim.run("pve2", ({ here }) => editFailovers(here, "note an old disk", () => [record]));
+    expect(await diskFindings(sim)).toEqual([]);
   }));

@@ -390,6 +390,10 @@ const FOUND: Record<string, History> = {
     storage: "thin",
   },
   "an HA guest starts after a crash during its backup": await historyOf(41090),
+  "a guest keeps running on its present disk when a restored config.db names its former one": {
+    ...(await historyOf(62696)),
+    storage: "thin",
+  },
 };
 
 test.each(Object.entries(FOUND))("%s", async (_, history) => {
