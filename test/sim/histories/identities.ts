@@ -52,6 +52,14 @@ export class Identities {
       }
   }
 
+  /** An instance of a deleted guest is no second one of the guest that has its VMID now, so only the owner may stop it. */
+  runsWithOther(id: string): boolean {
+    const running = this.sim.nodes.flatMap((node) =>
+      [node.running.get(id)].filter((one) => one !== undefined),
+    );
+    return new Set(running.map((disks) => this.instances.get(disks))).size > 1;
+  }
+
   check(): void {
     if (this.violation) throw new Error(this.violation);
   }
@@ -79,8 +87,6 @@ export async function reuseVmid(setup: Setup, event: Event): Promise<string> {
   for (const one of node.ring) one.sync();
   for (const set of [invariants.givenUp, invariants.shutDown]) set.delete(id);
   if (node.ring.length < node.db.nodeNames.length) invariants.createdInOutage.add(id);
-  // An instance of the deleted guest is no second one of this guest, so only the owner may stop it.
-  if (sim.runningOn(id).length > 1) invariants.instances.undecided.add(id);
   // A failover of the deleted guest on the other side of a split stands, and tailmox then saves the new guest's disks.
   const isContested = sim.nodes.some(
     ({ db, name }) => name !== node.name && db.guests.get(id)?.node === name,

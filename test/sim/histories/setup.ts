@@ -78,7 +78,10 @@ export async function setUp(sim: Simulator, history: History): Promise<Setup> {
   if (history.startMode) await prepareBoots(sim, history);
   if (history.points) await preparePoints(sim, history.churn && DEFAULT_RETENTION);
   const identities = history.backups ? new Identities(sim, ids) : undefined;
-  const invariants = new Invariants(sim, ids, () => identities?.follow());
+  const invariants: Invariants = new Invariants(sim, ids, () => {
+    identities?.follow();
+    for (const id of ids) if (identities?.runsWithOther(id)) invariants.instances.undecided.add(id);
+  });
   const boots = history.startMode && new BootInvariants(sim, ids, invariants);
   const thin = history.storage && new ThinInvariants(sim, () => invariants.write());
   const space = history.churn && new SpaceInvariants(sim);

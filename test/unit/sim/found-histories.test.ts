@@ -394,6 +394,21 @@ const FOUND: Record<string, History> = {
     ...(await historyOf(62696)),
     storage: "thin",
   },
+  "a deleted guest that boots after its VMID was reused runs until the owner stops it": {
+    nodes: 2,
+    primary: "pve1",
+    points: true,
+    backups: true,
+    guests: [{ kind: "two disks", replicas: 1 }],
+    events: [
+      "site loses internet",
+      "site loses power",
+      "failover --from",
+      "reuse a VMID",
+      "boot",
+      "a night passes",
+    ],
+  },
 };
 
 test.each(Object.entries(FOUND))("%s", async (_, history) => {
