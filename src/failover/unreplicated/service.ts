@@ -12,9 +12,10 @@ import { reasonOf, UserError } from "../../errors.ts";
 import { clock } from "../../host/clock.ts";
 import type { Reader } from "../../host/host.ts";
 import { mapPerNode } from "../../host/limit.ts";
+import { hasVolume } from "../../migrate/failback.ts";
 import { readGuestNumbers, readOwner } from "../../pve/files/pve-files.ts";
-import { findSetup } from "../../pve/guests/guest.ts";
-import { readMembers } from "../../pve/membership.ts";
+import { findSetup, readSetup } from "../../pve/guests/guest.ts";
+import { listRunning, readMembers } from "../../pve/membership.ts";
 import type { ClusterConfig, PveNode } from "../../pve/nodes.ts";
 import { jobsOf, type ReplicationJob } from "../../pve/replication/jobs.ts";
 import { hasCurrentFiles } from "../../quorum/splits/current-files.ts";
@@ -33,8 +34,9 @@ import { isBeingHandedOver } from "../../state/records/migration.ts";
 import { deleteSavedConfig } from "../../state/records/saved-configs.ts";
 import { driver } from "../../storage/disks.ts";
 import { propertiesOf } from "../../storage/properties.ts";
-import type { Sides } from "../../storage/unreplicated.ts";
+import { returnAdvice, type Sides } from "../../storage/unreplicated.ts";
 import { unlessOutOfSpace } from "../../storage-tools/pool.ts";
+import { isCloudInitName } from "../../storage-tools/volume-names.ts";
 import {
   assertLeftPools,
   forgetSavedDisks,
@@ -250,10 +252,30 @@ async function closeIfGuestStays(
       failover.stage !== "saved" && (await driver.listSaved([failed], failover)).length === 0;
     return close(cluster, batch, failover, hasOwnDisks ? { failedBack: true } : undefined);
   }
+  await assertNotOnOldDisks(cluster, failed, guest);
   // A second failover may have restored the guest onto this node, beside the disks that it had there before.
   const oldDisks = await keepOldDisks(await cluster.config(), failed, failover);
   await updateFailovers(cluster.here, [failover], { oldDisks });
   await close(cluster, batch, failover, { stage: "saved" });
+}
+
+/**
+ * The owner may have moved the configuration of a restored guest back by hand, to an instance that was left running. That
+ * instance cannot start again, and its disks must not be offered for deletion as saved data.
+ */
+async function assertNotOnOldDisks(cluster: Cluster, failed: PveNode, id: string): Promise<void> {
+  if (!(await listRunning(failed)).includes(id)) return;
+  const config = await cluster.config();
+  const guest = await readSetup(config, id);
+  for (const { volid, storage, isShared } of guest.disks) {
+    if (!storage || isShared || isCloudInitName(volid) || (await hasVolume(config, failed, volid))) continue;
+    const holder = (await readDecision(cluster.here, id))?.node ?? failed.name;
+    const advice =
+      holder === failed.name ? "" : `. Its restored disks are on ${holder} (${returnAdvice(guest, holder)})`;
+    throw new Error(
+      `it still runs there on its former disks, and could not start again, because its configuration names ${volid}${advice}`,
+    );
+  }
 }
 
 /** Turns the failed node's volumes into replicas, and closes the record, whose stage is "saved". */

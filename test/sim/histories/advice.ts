@@ -24,6 +24,10 @@ export async function followAdvice(
     "guest-locked",
     "guest-off",
   ].flatMap((id) => findings.filter((one) => one.id === id));
+  // The service gives this advice as the reason why it waits.
+  for (const one of findings)
+    if (one.id === "takeover-stalled" && one.what.includes("Its restored disks are on"))
+      ordered.push({ ...one, guest: one.guests?.[0] ?? "", fix: one.what });
   const hasGuestToStart = findings.some(
     ({ id, guest = "" }) => id === "guest-off" && invariants.shouldStart(guest),
   );

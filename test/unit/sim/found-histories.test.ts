@@ -409,6 +409,22 @@ const FOUND: Record<string, History> = {
       "a night passes",
     ],
   },
+  "a restored disk is saved after its configuration was moved by hand to the instance that it had replaced": {
+    nodes: 4,
+    homeNodes: 1,
+    guests: BACKED_UP,
+    dismisses: true,
+    events: [
+      "site loses internet",
+      "failover",
+      { kind: "failback --undo", other: 3, run: 8 },
+      "heal",
+      "site loses internet",
+      "force quorum",
+      "move all by hand",
+      "database gets ahead",
+    ],
+  },
 };
 
 test.each(Object.entries(FOUND))("%s", async (_, history) => {
