@@ -254,7 +254,9 @@ export class Invariants {
 
   private isLeftByProxmox(id: string): boolean {
     const sets = [this.movedByProxmox, this.createdInOutage, this.skippedAtBoot];
-    return sets.some((set) => set.has(id)) && !this.stops.isStoppedByTailmox(id);
+    // The owner has agreed to the shutdown of a retired copy, and may then move it to where it cannot start.
+    const isStopped = this.stops.isStoppedByTailmox(id) && !(this.retired.has(id) && !this.hasDisks(id));
+    return sets.some((set) => set.has(id)) && !isStopped;
   }
 
   private wrongState(id: string): string | undefined {

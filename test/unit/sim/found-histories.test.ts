@@ -425,6 +425,10 @@ const FOUND: Record<string, History> = {
       "database gets ahead",
     ],
   },
+  "a copy that an interrupted undo has shut down may be moved by hand to where it cannot start": {
+    ...(await historyOf(62352)),
+    storage: "thin",
+  },
 };
 
 test.each(Object.entries(FOUND))("%s", async (_, history) => {
