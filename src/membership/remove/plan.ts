@@ -55,7 +55,7 @@ export interface RemovalFacts {
   readonly outOfHa: readonly string[];
   /** The step that removes permissions, if there are any. */
   readonly rights: readonly Step[];
-  /** The step that remembers the replication jobs, if there are any. */
+  /** The steps for the replication jobs and the initial syncs that end with the node, if there are any. */
   readonly replicas: readonly Step[];
   readonly network: NetworkPlan;
   readonly going: GoingRoot;

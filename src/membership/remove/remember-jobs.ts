@@ -8,12 +8,14 @@ import {
 } from "../../cluster/replicas/remembered.ts";
 import type { Host } from "../../host/host.ts";
 import type { Step } from "../../host/step.ts";
-import { applyOn } from "../../parts/steps.ts";
+import { applyOn, partSteps } from "../../parts/steps.ts";
 import { readSetups } from "../../pve/guests/guest.ts";
 import { readClusterConfig } from "../../pve/nodes.ts";
 import { guestOfJob, jobsOf } from "../../pve/replication/jobs.ts";
 import { REPLICAS_STATE } from "../../state/records/replicas.ts";
 import { readSettings } from "../../state/settings/settings.ts";
+import { propertiesOn } from "../../storage/properties.ts";
+import { thinPart } from "../../storage/thin/part.ts";
 import type { Parting } from "../shared-steps.ts";
 import type { RemainingNode } from "./forget-node.ts";
 import { replicationJob } from "./references.ts";
@@ -54,6 +56,29 @@ export async function rememberJobs(reader: Host, parting: Parting): Promise<Step
       do: async (host) => (await remember(host).catch(unlessDamaged)) ?? { warning },
     },
   ];
+}
+
+/**
+ * The target of an automatic initial sync installs tailmox-thin.service only when its timer finds the sync's claim, which
+ * `rememberJobs` ends. Without that service, nothing would delete the disk that the target has received only in part.
+ */
+export async function equipTargets(
+  reader: Host,
+  { node }: Parting,
+  remaining: readonly RemainingNode[],
+): Promise<Step[]> {
+  const [{ homes }, records] = await Promise.all([
+    readClusterConfig(reader),
+    readRecords(reader).catch(unlessDamaged),
+  ]);
+  const targets = [...(records?.values() ?? [])]
+    .flatMap(({ guest, claim }) => (claim && homes.get(guest) === node ? claim : []))
+    .filter(({ volumes }) => !propertiesOn(volumes.map(({ dataset }) => dataset)).hasProxmoxJobs)
+    .map(({ target }) => target);
+  return partSteps(
+    thinPart,
+    remaining.flatMap((one) => (targets.includes(one.node.name) ? one.host : [])),
+  );
 }
 
 /** The timers would do the same, but `status` should not be silent until then. */

@@ -41,7 +41,7 @@ import { forgetRights } from "./forget-rights.ts";
 import { planCutOff, planRemoval, type RemovalFacts } from "./plan.ts";
 import { HA_FILES, JOB_FILES, partingResources } from "./references.ts";
 import { assertRemovable, hasReturned, noSuchNode, ownNode, type RemoveRisk } from "./refusals.ts";
-import { rememberJobs } from "./remember-jobs.ts";
+import { equipTargets, rememberJobs } from "./remember-jobs.ts";
 import { gatherRemaining, listOwnerSteps, listRemoved, type OwnerStep } from "./stolen.ts";
 import { promotionSteps } from "./thin-guests.ts";
 
@@ -219,7 +219,7 @@ async function readFacts(
     reached,
     network,
     promotions: await promotionSteps(cluster, node, guests, hosts),
-    replicas: await rememberJobs(here, parting),
+    replicas: [...(await equipTargets(here, parting, reached)), ...(await rememberJobs(here, parting))],
     ...(await planVotes(cluster, status, staying, reached)),
   };
   const outOfHa = partingResources((await here.text(HA_RESOURCES)) ?? "", parting);

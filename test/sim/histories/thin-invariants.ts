@@ -1,5 +1,6 @@
 import { basename, dirname } from "node:path/posix";
-import { fieldsOf, parseVersionName, versionsIn } from "../../../src/storage/thin/layout.ts";
+import { readFootprint } from "../../../src/health/footprint.ts";
+import { fieldsOf, parseVersionName, unfinishedIn, versionsIn } from "../../../src/storage/thin/layout.ts";
 import { pausedGuests } from "../programs/guests.ts";
 import { allJobsOf } from "../programs/replication.ts";
 import type { Simulator } from "../simulator.ts";
@@ -14,7 +15,8 @@ const LONGEST_PAUSE_MS = 30_000;
  * 1. On every node, a complete version has exactly what the guest's disks had when its first snapshot was taken. The
  *    guests try to write after each snapshot.
  * 2. No guest stays paused or frozen.
- * 3. In the end, no unfinished, writable, active or outdated volume of tailmox is left.
+ * 3. In the end, no unfinished, writable, active or outdated volume of tailmox is left. A disk that a removed node has sent
+ *    in full may stay without the guest's other disks, if `doctor --space` says how to delete it.
  */
 export class ThinInvariants {
   private violation: string | undefined;
@@ -85,7 +87,27 @@ export class ThinInvariants {
       lasting = list().filter((one) => lasting.includes(one));
     }
     this.check();
-    if (lasting[0]) throw new Error(lasting[0]);
+    const excused = lasting.length > 0 ? await this.listLastCopies() : [];
+    const left = lasting.find((one) => !excused.some((end) => one.endsWith(end)));
+    if (left) throw new Error(left);
+  }
+
+  private async listLastCopies(): Promise<string[]> {
+    const found: string[] = [];
+    for (const node of this.sim.nodes.filter(({ canWrite }) => canWrite)) {
+      const names = unfinishedIn(taggedOn(node))
+        .filter(({ takenOn }) => !node.db.nodeNames.includes(takenOn))
+        .flatMap(({ disks }) => disks.flatMap(({ lv, isPartial }) => (isPartial ? [] : lv.name)));
+      if (names.length === 0) continue;
+      const items = await this.sim.run(node.name, (cluster) => readFootprint(cluster, node.name));
+      const deletable = items.flatMap(({ command }) =>
+        command.startsWith("lvremove") ? command.split(" ") : [],
+      );
+      found.push(
+        ...names.filter((name) => deletable.includes(name)).map((name) => `${name} on ${node.name}`),
+      );
+    }
+    return found;
   }
 }
 

@@ -429,6 +429,18 @@ const FOUND: Record<string, History> = {
     ...(await historyOf(62352)),
     storage: "thin",
   },
+  "a half-received disk is deleted if its source is removed before the target's timer has run": {
+    nodes: 2,
+    homeNodes: 2,
+    storage: "thin",
+    guests: [{ kind: "two disks", replicas: 0 }],
+    settings: { everyS: 300, auto: true, tests: false, isFresh: false, bySite: false },
+    events: ["crash", "remove"],
+  },
+  "doctor --space lists a disk that a removed node has sent without the guest's other one": {
+    ...(await historyOf(62217)),
+    storage: "thin",
+  },
 };
 
 test.each(Object.entries(FOUND))("%s", async (_, history) => {
