@@ -8,6 +8,7 @@ import { dirname } from "node:path/posix";
 import { isMigratingWith } from "../../activity/read.ts";
 import type { Cluster } from "../../cluster/cluster.ts";
 import { clock } from "../../host/clock.ts";
+import { because } from "../../host/unattended.ts";
 import { readAttachedDatasets } from "../../pve/guests/attached.ts";
 import { isReplicated, volumesOf } from "../../pve/guests/config.ts";
 import { configPath, findSetup, type GuestSetup } from "../../pve/guests/guest.ts";
@@ -21,7 +22,7 @@ import { whyUnusable } from "../../storage-tools/lvm/health.ts";
 import type { Lv } from "../../storage-tools/lvm/list.ts";
 import { removeLvs, renameLv, snapshotLvs } from "../../storage-tools/lvm/lvm.ts";
 import { differingBytes, unsharedBytes } from "../../storage-tools/lvm/transfer.ts";
-import { guestOfDisk, isCloudInitName } from "../../storage-tools/volume-names.ts";
+import { guestOfDisk, isCloudInitName, isThin } from "../../storage-tools/volume-names.ts";
 import { savedName, volumeOf } from "../names.ts";
 import {
   type Difference,
@@ -31,12 +32,21 @@ import {
   type Stranded,
 } from "../unreplicated.ts";
 import type { SavedScope, Scope } from "../volume.ts";
+import { isDamaged } from "./basis.ts";
 import { presentHistory } from "./history.ts";
 import { DAMAGED_TAG, fieldsOf, replicaIn, unfinishedIn, versionName, versionsIn } from "./layout.ts";
 import { readScope, readThin, type ThinNode } from "./pools.ts";
 import { PROMOTING_PREFIX } from "./promote.ts";
 import { assertUnused, type Fork, keepSnapshots, keepVolume, savedOn } from "./saved.ts";
-import { deleteVersion, lvOf, readStore, type StoredDisk, type StoredVersion, storeOf } from "./store.ts";
+import {
+  deleteVersion,
+  lvOf,
+  pruneVersions,
+  readStore,
+  type StoredDisk,
+  type StoredVersion,
+  storeOf,
+} from "./store.ts";
 import { areLinked, replicaOn, SNAPSHOT_PREFIX, snapshotsOf, versionsOn } from "./volumes.ts";
 
 /** The guests of other nodes that have to be compared here although nothing protects their volumes, each with its pools. */
@@ -225,6 +235,7 @@ export async function turnIntoReplica(
   const { guest } = failover;
   if (!config.homes.has(guest)) return retireOfDeleted(failed, failover);
   const job = findJob(config, { guest, target: failed.name });
+  if (!job && failover.pools.some(isThin)) return dropOlderSyncs(failed, guest);
   if (!home || job?.kind !== "thin" || job.isEnabled) return;
   const replica = replicaOn(await readThin(failed), guest);
   const syncedMs = replica?.timeMs ?? 0;
@@ -236,6 +247,19 @@ export async function turnIntoReplica(
     .flatMap(({ volid }) => datasetIn(config.storages, volid) ?? []);
   if (names.some((name) => !replica?.disks.some(({ volume }) => volume === name)))
     await cluster.replication.scheduleNow(home, job.id);
+}
+
+/**
+ * A node that has failed during a sync has both that sync and its base. If its job has followed the guest to another node, as
+ * after a recovery by HA, no later sync deletes the base.
+ */
+async function dropOlderSyncs(node: PveNode, guest: string): Promise<void> {
+  const syncs = versionsIn((await readStore(node)).lvs, guest).filter(({ kind }) => kind === "sync");
+  const replica = syncs.at(-1);
+  // Either side of a failed comparison may be the right one.
+  if (!replica || syncs.some(isDamaged)) return;
+  const older = syncs.filter((one) => one !== replica && one.history === replica.history);
+  await because(`this node has a newer sync of guest ${guest}`, () => pruneVersions(node, older, replica));
 }
 
 /**

@@ -441,6 +441,10 @@ const FOUND: Record<string, History> = {
     ...(await historyOf(62217)),
     storage: "thin",
   },
+  "a node that has failed during a sync keeps only that sync if no job returns to it": {
+    ...(await historyOf(62491)),
+    storage: "thin",
+  },
 };
 
 test.each(Object.entries(FOUND))("%s", async (_, history) => {
