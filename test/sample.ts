@@ -8,6 +8,12 @@ import { seededRandom } from "../src/links/forecast/random.ts";
  * the ZFS kernel. The figures only decide what fits into a run. An unlisted scenario counts as 300, any other file as 60.
  */
 const SECONDS: Readonly<Record<string, number>> = {
+  "acceptance/nightly-backups": 710,
+  "acceptance/thin": 1_820,
+  "acceptance/three-hosts": 360,
+  "acceptance/update": 680,
+  "acceptance/whole-machine": 420,
+  "acceptance/zfs": 1_560,
   "cluster/guest-network/forward-policy": 30,
   "cluster/guest-network/host-settings": 20,
   "cluster/guest-network/isolation": 20,
