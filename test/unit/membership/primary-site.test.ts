@@ -259,17 +259,26 @@ describe("the second vote goes", () => {
       expect(votesOn(sim)).toEqual([2, 1, 1]);
     }));
 
-  test("when up is run again after a node has failed while it was being taken", () =>
-    simulate({ ...HOME, standalone: 1 }, async (sim) => {
-      skipForecast(sim);
-      prepareHosts(sim);
-      when(sim, /systemd-run .*is changing the primary site/, () => sim.node("pve2").crash());
-      await codeOf(runUp(sim, "pve3"));
-      expect(votesOn(sim)).toEqual([2, 1, 1]);
-      await sim.boot("pve2");
-      await runUp(sim, "pve3");
-      expect(votesOn(sim)).toEqual([1, 1, 1]);
-    }));
+  test.each([
+    ["has noticed", true, [2, 1, 1]],
+    ["has yet to notice", false, [1, 1, 1]],
+  ])(
+    "when up is run again after a node has failed while it was being taken, which corosync %s",
+    (_, isNoticed, votes) =>
+      simulate({ ...HOME, standalone: 1 }, async (sim) => {
+        skipForecast(sim);
+        prepareHosts(sim);
+        when(sim, /systemd-run .*is changing the primary site/, () => {
+          sim.node("pve2").crash();
+          if (isNoticed) sim.formRings();
+        });
+        await codeOf(runUp(sim, "pve3"));
+        expect(votesOn(sim)).toEqual(votes);
+        await sim.boot("pve2");
+        await runUp(sim, "pve3");
+        expect(sim.nodes.map(({ name }) => votesOn(sim, name))).toEqual(Array(3).fill([1, 1, 1]));
+      }),
+  );
 
   test.each([
     ["the cluster has two nodes again", { nodes: 2 }, "pve1"],
