@@ -35,7 +35,7 @@ import { type Duties, readDuties, retentionIn } from "./duties.ts";
 import { doesWithoutPoints, wantsPoints, whyNoDriver, whyNoPoints } from "./eligible.ts";
 import { describeExpired, listExpired } from "./expiry.ts";
 import { type PointGuest, readGuests } from "./guests.ts";
-import { LENGTHS, surplusOf } from "./retention.ts";
+import { LENGTHS, surplusOf } from "../../versions/retention.ts";
 import { adviceOn, problemOf, readSpaceDuty } from "./troubles.ts";
 
 export const POINTS_JOB: ScheduledUnit = {

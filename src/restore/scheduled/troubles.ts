@@ -16,7 +16,7 @@ import { driver, type Run } from "../../storage/disks.ts";
 import { pointOf } from "../../storage/driver.ts";
 import { doesWithoutPoints, wantsPoints, whyBlocked, whyNoPoints } from "./eligible.ts";
 import type { PointGuest } from "./guests.ts";
-import { LENGTHS } from "./retention.ts";
+import { LENGTHS } from "../../versions/retention.ts";
 
 /** Each attempt writes to /etc/pve, or adds a failed task to Proxmox's list. */
 export const POINT_RETRIES: Retries = { file: POINTS_STATE, pauseMs: () => 30 * 60_000 };

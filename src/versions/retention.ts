@@ -1,7 +1,7 @@
 /** When a point is due, and which points are no longer kept. All periods are those of the node's time zone. */
 
-import { inLocalZone, timeStamp } from "../../format.ts";
-import { PERIODS, type Period, type Retention } from "../../state/settings/retention.ts";
+import { inLocalZone, timeStamp } from "../format.ts";
+import { PERIODS, type Period, type Retention } from "../state/settings/retention.ts";
 
 const DAY_MS = 86_400_000;
 
