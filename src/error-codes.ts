@@ -192,6 +192,7 @@ const BY_TOPIC = {
       4,
       "The node has returned at another location, and gets no data until you confirm that with `tailmox back`.",
     ],
+    E_DIRECTORY: [4, "A directory of a guest is missing, or cannot be mirrored or brought back as it is."],
     E_COPY_DISK: [4, "The removable disk for seeding cannot be used."],
     E_COPY_FAILED: [5, "The initial sync, a ZFS command, or the handover to Proxmox's replication failed."],
   },

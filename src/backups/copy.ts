@@ -8,13 +8,9 @@ import type { Host } from "../host/host.ts";
 import { routinely } from "../host/unattended.ts";
 import { haveSameMarks, marksOf } from "../pve/guests/identity.ts";
 import { ARCHIVES_PATH, type BackupCopy, INCOMING_PATH } from "../state/records/backup-copies.ts";
-import { readUplinks } from "../state/records/bandwidth.ts";
-import { REPLICATE_RATE } from "../state/settings/keys.ts";
-import { readSettings, type Settings } from "../state/settings/settings.ts";
-import { expectedRate } from "../state/uplinks.ts";
+import { readSettings } from "../state/settings/settings.ts";
 import { withAdmission } from "../storage/admission/admission.ts";
-import { ASSUMED_MBIT } from "../storage/admission/decide.ts";
-import { needsRate } from "../storage/admission/link.ts";
+import { ownRate } from "../storage/admission/link.ts";
 import { leastOf } from "../storage/archives/space.ts";
 import { type Archive, type Label, listArchives } from "../storage-tools/rsync/archives.ts";
 import { assertIntact, copyArchive, discardCopy, isBasisFor } from "../storage-tools/rsync/rsync.ts";
@@ -130,10 +126,4 @@ async function transfer(
 
 export function lacksRoom(error: unknown): boolean {
   return error instanceof UserError && error.code === "E_COPY_ROOM";
-}
-
-/** Without traffic shaping or a limit, a copy takes half of the link, as the replication that `setup` creates does. */
-export async function ownRate(cluster: Cluster, settings: Settings, from: string, to: string) {
-  if (!(await needsRate(cluster, settings))) return settings.get(REPLICATE_RATE);
-  return (expectedRate(from, to, await readUplinks(cluster.here)) ?? ASSUMED_MBIT) / 2;
 }

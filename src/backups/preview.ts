@@ -27,12 +27,12 @@ import { sendingMs } from "../state/records/initial-syncs.ts";
 import type { Settings } from "../state/settings/settings.ts";
 import { expectedRate, formatRate } from "../state/uplinks.ts";
 import { ASSUMED_MBIT } from "../storage/admission/decide.ts";
+import { ownRate } from "../storage/admission/link.ts";
 import { leastOf, readDataBytes } from "../storage/archives/space.ts";
 import { lacksArchiveVolume, planArchiveVolume } from "../storage/thin/archive-volume.ts";
 import { listArchives, totalBytes } from "../storage-tools/rsync/archives.ts";
 import { sendsDifference } from "../storage-tools/rsync/rsync.ts";
 import { readRoom } from "./claim-space.ts";
-import { ownRate } from "./copy.ts";
 import { exclusionProblems } from "./exclusions.ts";
 import {
   BACKUP_BYTES_PER_MS,

@@ -12,11 +12,14 @@ import {
   openOwnCluster,
   openOwnClusterReadOnly,
 } from "../cli/run.ts";
+import type { Cluster } from "../cluster/cluster.ts";
 import { resolveGuests, resolveNode } from "../cluster/names.ts";
+import { replicateDirectory } from "../directories/commands.ts";
 import { UserError } from "../errors.ts";
 import { formatGuests, wrap } from "../format.ts";
 import { clock } from "../host/clock.ts";
 import { quote } from "../host/ssh.ts";
+import type { Ui } from "../host/ui.ts";
 import { DEFAULT_SCHEDULE } from "../pve/replication/jobs.ts";
 import { leaveOut } from "../replication/leave-out.ts";
 import { readReplicaList } from "../replication/list.ts";
@@ -76,7 +79,7 @@ type ReplicateFlags = Given<typeof replicateFlags>;
 export const replicateCommand = defineCommand({
   name: "replicate",
   summary: "Replicate guests to another node, or list their protection.",
-  args: "[VMID... NODE]",
+  args: "[VMID... NODE | DIRECTORY]",
   flags: replicateFlags,
   help: `The initial sync runs in the background, and resumes after a network outage or
 a reboot. A job then keeps the replica up to date. Both nodes need ZFS, or both
@@ -85,9 +88,12 @@ LVM-thin. Replication is not a backup: deletions are replicated as well.
 Without arguments, it lists for each guest whether it would start on another
 node if its own failed, from which data, and without what.
 
-A guest that lacks data at the other site, such as a bind mount, is not
-protected until you choose that with --leave-out. The choice does not cover
-data that you add later. Add --remove to withdraw it.
+A guest that lacks data at the other site is not protected until you choose
+that with --leave-out. The choice does not cover data that you add later. Add
+--remove to withdraw it.
+
+DIRECTORY is the path of a bind mount on its node. It is mirrored now, and then
+every hour. It also takes --leave-out, or --remove to delete its mirror.
 
 --auto chooses the nodes itself, and skips guests with the Proxmox tag
 tailmox-no-replica. To turn it off: tailmox config set replicate-auto off
@@ -104,6 +110,7 @@ Examples:
   tailmox replicate 104 pve2 --seed-to /mnt/usb
   tailmox replicate --seed-from /mnt/usb
   tailmox replicate --leave-out 103 105
+  tailmox replicate --leave-out /mnt/films
   tailmox replicate --remove 104 pve2
       deletes the replica on pve2, unless you add --keep`,
   async run(flags, args) {
@@ -137,7 +144,10 @@ function modeOf(flags: ReplicateFlags, args: readonly string[]): keyof typeof MO
     throw usage(
       mode === "start" ? "--keep needs --remove" : `${word(stray)} cannot be combined with ${word(mode)}`,
     );
-  if (mode === "leaveOut") {
+  if (args.some((word) => word.startsWith("/"))) {
+    if (args.length > 1 || given.some((name) => name !== "leaveOut" && name !== "stop"))
+      throw usage("a directory is given alone, or with --leave-out or --remove");
+  } else if (mode === "leaveOut") {
     if (args.length === 0) throw usage("--leave-out needs one or more VMIDs");
   } else if (mode !== "start" && mode !== "stop") {
     if (args.length > 0) throw usage(`${word(mode)} takes no VMID or node`);
@@ -172,6 +182,7 @@ async function change(
   context: CommandContext,
 ): Promise<Done> {
   const cluster = await openOwnCluster(context);
+  if (args[0]?.startsWith("/")) return changeDirectory(cluster, args[0], flags, context);
   if (flags.leaveOut) {
     const request = { ...flags, command: typedCommand(), guests: await resolveGuests(cluster.here, args) };
     const applied = await leaveOut(cluster, request, context);
@@ -208,6 +219,12 @@ async function change(
     ...(unprotected.length > 0 ? wrap(warning, "", "   ") : []),
   ];
   return { outcome, result: { outcome, ...details }, lines: ["", ...lines] };
+}
+
+async function changeDirectory(cluster: Cluster, path: string, flags: ReplicateFlags, ui: Ui): Promise<Done> {
+  const action = flags.leaveOut === flags.stop ? "mirror" : flags.stop ? "remove" : "leave out";
+  const outcome = await replicateDirectory(cluster, path, action, { ...flags, command: typedCommand() }, ui);
+  return { outcome, result: { outcome }, lines: ["", ...closingLines({ outcome, warnings: [] }, "")] };
 }
 
 function closingLines({ outcome, warnings, unprotected }: Applied, target: string, seedTo = ""): string[] {

@@ -2,14 +2,17 @@ import { z } from "zod";
 import { typedCommand } from "../cli/argv.ts";
 import { changeFlags, defineCommand, type Flags, type Given } from "../cli/command.ts";
 import { riskFlag, withSnapshotsFlag } from "../cli/flags.ts";
-import { assertRoot, envelope } from "../cli/report-error.ts";
+import { assertRoot, envelope, printResult } from "../cli/report-error.ts";
 import { changeHere, type Done, DRY_RUN, openOwnCluster, openOwnClusterReadOnly } from "../cli/run.ts";
 import type { Cluster } from "../cluster/cluster.ts";
 import { resolveGuest } from "../cluster/names.ts";
+import { formatHistories, historyJson, readHistories } from "../directories/points.ts";
 import { UserError } from "../errors.ts";
 import { formatMounted } from "../failover/report.ts";
 import { wrap } from "../format.ts";
 import { plain } from "../host/log.ts";
+import { quote } from "../host/ssh.ts";
+import { cleanPath } from "../placement/directories.ts";
 import { formatGuestsWithPoints, formatPoints, listUnsuited, pointJson } from "../restore/list.ts";
 import { type RestoreResult, restore } from "../restore/restore.ts";
 import { readOpenSwitches } from "../state/records/switches.ts";
@@ -52,7 +55,7 @@ type RestoreFlags = Given<typeof restoreFlags>;
 export const restoreCommand = defineCommand({
   name: "restore",
   summary: "Take a guest back to an earlier point, or undelete it.",
-  args: "[VMID] [POINT...]",
+  args: "[VMID | DIRECTORY] [POINT...]",
   flags: restoreFlags,
   help: `A restore point is a snapshot, a replica, saved data, a backup, or the replica
 of a deleted guest. POINT is its name in the list, or a time in this node's time
@@ -62,6 +65,9 @@ time means the newest point that is not later, and a day means its end.
 The present state and the later points are saved, so a second restore reverses
 the first. If a restore is interrupted, run it again.
 
+A guest's bind mounts stay as they are in a restore. To get files back from one,
+mount a point of its guest, or of the DIRECTORY, which is its path on the node.
+
 Without arguments, it lists the guests that have restore points.
 More: tailmox help restore
 
@@ -70,6 +76,7 @@ Examples:
   tailmox restore 100 before-update
   tailmox restore 100 yesterday --as 900
   tailmox restore 100 yesterday --mount
+  tailmox restore /mnt/photos yesterday --mount
   tailmox restore 100 scheduled --delete
       deletes all of its scheduled points
   tailmox restore 100 saved-1231-061259 --delete --keep-files /root
@@ -85,9 +92,10 @@ Examples:
     const [word, ...rest] = args;
     // A time may have several words, and needs no quotes.
     const point = rest.length > 0 ? rest.join(" ") : undefined;
-    const guest = word === undefined ? undefined : await findVmid(reader, word);
+    const guest = word?.startsWith("/") ? cleanPath(word) : word && (await findVmid(reader, word));
     const action = (["mount", "unmount", "delete"] as const).find((one) => flags[one]);
     const isBare = point === undefined && action === undefined && flags.as === undefined;
+    if (guest?.startsWith("/") && (flags.list || isBare)) return listDirectory(reader, guest, flags.json);
     if (guest === undefined || flags.list || (isBare && (await hasNothingToResume(reader, guest))))
       return list(reader, guest, flags.json);
     return changeHere("tailmox restore", flags, async (context) => {
@@ -104,6 +112,10 @@ function assertUsage(flags: RestoreFlags, args: readonly string[]): void {
     [modes.length > 1, "give only one of --list, --as, --mount, --unmount and --delete"],
     [modes.length > 0 && !flags.list && args.length === 0, "name the guest"],
     [(flags.list || flags.unmount) && args.length > 1, "--list and --unmount take no restore point"],
+    [
+      args[0]?.startsWith("/") && (flags.as || flags.delete || (args.length > 1 && !flags.mount)),
+      "a point of a directory can only be mounted, so add --mount",
+    ],
     [flags.delete && args.length < 2, "name the restore point to delete"],
     [flags.acceptRisks.includes("whole-disk") && !flags.delete, "--accept-risk whole-disk needs --delete"],
     [flags.keepFiles !== undefined && !flags.delete, "--keep-files needs --delete"],
@@ -143,9 +155,10 @@ async function hasNothingToResume(cluster: Cluster, guest: string): Promise<bool
 }
 
 async function list(cluster: Cluster, guest: string | undefined, json: boolean): Promise<number> {
-  const [found, settings] = await Promise.all([
+  const [found, settings, histories] = await Promise.all([
     readAllVersions(cluster, guest === undefined ? undefined : [guest]),
     readSettings(cluster.here),
+    guest === undefined ? [] : readHistories(cluster, guest),
   ]);
   const stored = settings.texts.get(RESTORE_POINTS.key);
   const schedule = stored === undefined || stored === NO_SCHEDULE ? undefined : plain(stored);
@@ -153,13 +166,22 @@ async function list(cluster: Cluster, guest: string | undefined, json: boolean):
   const costs = await readCosts(cluster, found, json || guest !== undefined ? found.points : []);
   const result = {
     points: found.points.map((one) => pointJson(one, costs)),
+    directories: histories.map(historyJson),
     scheduledSpace: costs.scheduled,
     unsuited: listUnsuited(found),
     unknown: [...found.unknown].map(([name, why]) => ({ name, why })),
   };
   const lines =
     guest === undefined ? formatGuestsWithPoints(found, schedule) : formatPoints(found, guest, costs);
-  console.log(json ? envelope({ ok: true, result }) : lines.join("\n"));
+  console.log(json ? envelope({ ok: true, result }) : [...lines, ...formatHistories(histories)].join("\n"));
+  return 0;
+}
+
+async function listDirectory(cluster: Cluster, path: string, json: boolean): Promise<number> {
+  const histories = await readHistories(cluster, path);
+  const lines =
+    histories.length > 0 ? formatHistories(histories).slice(1) : [`${plain(path)} has no mirror.`];
+  printResult(json, { directories: histories.map(historyJson) }, lines);
   return 0;
 }
 
@@ -182,6 +204,7 @@ function closing({
   tool,
   saved,
   volumes = [],
+  directories = [],
   archives = [],
 }: RestoreResult): string[] {
   const text = (sentence: string) => wrap(sentence, "", "");
@@ -189,7 +212,7 @@ function closing({
     case "dry run":
       return [DRY_RUN];
     case "nothing to do":
-      return [`No restore point of guest ${guest} is mounted.`];
+      return [`No restore point of ${guest.startsWith("/") ? "" : "guest "}${plain(guest)} is mounted.`];
     case "restored":
       return [
         `Guest ${guest} is back at ${point}.`,
@@ -215,9 +238,12 @@ function closing({
       ];
     case "mounted":
       return [
-        ...formatMounted(volumes, { guest, point }, false).map(plain),
+        ...(volumes.length > 0 ? formatMounted(volumes, { guest, point }, false).map(plain) : []),
+        ...directories
+          .flatMap((one) => [`The files of ${one.path} are on ${one.node}, in:`, `  ${one.folder}`])
+          .map(plain),
         "",
-        `Copy the files that you need. Then: tailmox restore ${guest} --unmount`,
+        `Copy the files that you need. Then: tailmox restore ${quote(guest)} --unmount`,
       ];
     case "unmounted":
       return ["Nothing is mounted any more."];

@@ -1,6 +1,7 @@
 import { type Pause, pauseJobs, readPauses, takeFromHa, wantedJobs } from "../activity/pauses.ts";
 import type { Cluster } from "../cluster/cluster.ts";
 import { disksOf, presentValue } from "../cluster/guests/left-out.ts";
+import { cloneSteps } from "../directories/clones.ts";
 import { obstacleOf, reasonOf, UserError } from "../errors.ts";
 import { formatGuests } from "../format.ts";
 import { changesOf } from "../guest-network/rewire.ts";
@@ -98,6 +99,7 @@ export async function failoverSteps(
       : []),
     ...(aloneWithout ? [keepWorkingAlone(cluster.here.name, aloneWithout)] : []),
     ...(promoted.length > 0 ? [promoteReplicas(cluster, promoted, failures)] : []),
+    ...cloneSteps(cluster, placed, failures),
     ...prepareNetwork(cluster, placed),
     ...(placed.length > 0 ? [reassignGuests(cluster, { ...candidates, placed }, diskless, failures)] : []),
     ...(toStart.length + byHa.length > 0

@@ -7,6 +7,7 @@ import { costOf, inOrder } from "../storage/advice.ts";
 import { archiveFootprint } from "../storage/archives/footprint.ts";
 import { driver } from "../storage/disks.ts";
 import type { FootprintItem } from "../storage/footprint.ts";
+import { mirrorFootprint } from "../storage/mirrors/footprint.ts";
 import { isThin, poolOf, shownName } from "../storage-tools/volume-names.ts";
 import { shortPoolsOf } from "./checks/space.ts";
 import type { Finding } from "./finding.ts";
@@ -20,7 +21,11 @@ export async function readFootprint(
   // A read-only command calls its own node "this host".
   const node = { ...(await cluster.node(name)), name };
   const inPools = await driver.footprint(cluster, node, measureWithinMs);
-  return inOrder([...inPools, ...(await archiveFootprint(cluster, node))]);
+  return inOrder([
+    ...inPools,
+    ...(await mirrorFootprint(cluster, node)),
+    ...(await archiveFootprint(cluster, node)),
+  ]);
 }
 
 /** The output of `tailmox doctor --space`. */

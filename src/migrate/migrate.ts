@@ -28,7 +28,7 @@ import { confirmRoutes } from "../guest-network/confirm.ts";
 import { clock } from "../host/clock.ts";
 import { assertNotStopped } from "../host/interrupt.ts";
 import { poll } from "../host/run.ts";
-import type { Plan, Step } from "../host/step.ts";
+import { joinResults, type Plan, type Step } from "../host/step.ts";
 import { syncNode } from "../pve/publish-address.ts";
 import { isSameReplica } from "../pve/replication/jobs.ts";
 import { type PlannedSync, planSyncs } from "../replication/plan.ts";
@@ -43,6 +43,7 @@ import { makeRoomFor, spaceNotes, unlessFull } from "./arrival.ts";
 import { forgetReturned, prepareCards, settleAnywhere, settleOn } from "./cards.ts";
 import { removeOldCloudInit } from "./cloud-init.ts";
 import { catchUp, migrateDirectly, migrateOffline, type Outcome } from "./direct.ts";
+import { restartSharers, returnDirectories, shares } from "./directories.ts";
 import { endFailback, forgetOrigin, formatFailback, needsRestart, restoreSettings } from "./failback.ts";
 import { settleHandover } from "./handover.ts";
 import type { Migration, MigrationRequest } from "./plan.ts";
@@ -75,7 +76,8 @@ export async function planMigrations(
   const syncs = await planSyncs({ planned, replicated: [] }, request);
   const isLong =
     planned.reduce((sum, { sync }) => sum + sendingMs(sync.leftBytes, sync.mbit), 0) > LONGEST_WAIT_MS;
-  const later = migrations.filter(({ initialSyncs }) => isLong && initialSyncs?.length);
+  const syncing = migrations.filter(({ initialSyncs }) => isLong && initialSyncs?.length);
+  const later = migrations.filter((one) => syncing.some((other) => other === one || shares(one, other)));
   const now = migrations.filter((migration) => !later.includes(migration));
   const moving = now.filter(({ guest }) => guest.home !== request.target);
   const targets = moving.map(({ guest }) => ({ guest, target: request.target }));
@@ -85,7 +87,10 @@ export async function planMigrations(
   );
   const unrouted: string[] = [];
   const before = [...syncs.steps, ...snippets.steps];
-  const moves = now.map((migration) => ({ migration, step: migrationStep(cluster, migration, request) }));
+  const moves = now.map((migration) => ({
+    migration,
+    step: migrationStep(cluster, migration, now, request),
+  }));
   const routed = offsite.map(({ guest }) => guest.id);
   const after = routed.length > 0 ? [confirmRoutes(cluster, routed, unrouted)] : [];
   return {
@@ -104,6 +109,7 @@ export async function planMigrations(
       ...(await spaceNotes(cluster, now)),
       ...(await offloadWarnings(migrations.map(({ source }) => source))),
       ...migrations.flatMap(({ failback, remarks = [] }) => [...remarks, ...(failback?.warnings ?? [])]),
+      ...new Set(now.flatMap(({ directories = [] }) => directories.flatMap(({ remarks }) => remarks))),
       ...now
         .filter(isTakenFromHa)
         .map(
@@ -142,19 +148,33 @@ function isTakenFromHa({ guest, target, way, failback, wiring, isHandover, fullC
   return way === "restart" && (needsRestart(failback) || isRewired);
 }
 
-function migrationStep(cluster: Cluster, migration: Migration, request: MigrationRequest): Step {
+function migrationStep(
+  cluster: Cluster,
+  migration: Migration,
+  all: readonly Migration[],
+  request: MigrationRequest,
+): Step {
   const { guest } = migration;
   return {
     name: `guest ${guest.id}`,
     title: `${guest.title} on ${guest.home}: ${migration.summary}`,
     usually: "usually 1 min",
-    do: (_, onProgress) =>
-      migrateGuest(cluster, migration, request, onProgress).catch(async (error: unknown) => {
+    async do(_, onProgress) {
+      const warnings: string[] = [];
+      const sendDirectories = async () => {
+        warnings.push(...(await returnDirectories(cluster, migration, all, request, onProgress)));
+      };
+      try {
+        const result = await migrateGuest(cluster, migration, request, sendDirectories, onProgress);
+        return joinResults(result, ...warnings.map((warning) => ({ warning })));
+      } catch (error) {
         // The first error says what matters. If these fail too, the network service and the next run do them later.
         await settleAnywhere(cluster, migration).catch(() => undefined);
         await tidyTransit(cluster, guest).catch(() => undefined);
+        await restartSharers(cluster, migration, all).catch(() => undefined);
         throw error;
-      }),
+      }
+    },
   };
 }
 
@@ -162,6 +182,7 @@ async function migrateGuest(
   cluster: Cluster,
   migration: Migration,
   { limitMbit, isFailback, switchData }: MigrationRequest,
+  sendDirectories: () => Promise<void>,
   onProgress: (message: string) => void,
 ): Promise<string> {
   const { guest, source, target, way, initialSyncs, unfinished, failback } = migration;
@@ -189,6 +210,7 @@ async function migrateGuest(
   }
   if (way === "off") {
     await prepareCards(cluster, migration, onProgress);
+    await sendDirectories();
     const needsRecord = !isOnTarget && (migration.isHandover || haState !== undefined);
     if (needsRecord) await record();
     try {
@@ -209,6 +231,7 @@ async function migrateGuest(
   }
   await prepareCards(cluster, migration, onProgress);
   assertNotStopped();
+  await sendDirectories();
   if (!isOnTarget || needsRestart(failback) || isTakenFromHa(migration)) await record();
   const beganMs = clock.monotonic();
   const outcome = await migrateRunning(cluster, migration, haState, limitMbit, onProgress);
@@ -222,7 +245,9 @@ async function migrateGuest(
   if (outcome.state !== "running" || outcome.node !== target.name || outcome.failures.length > 0)
     throw notMigrated(migration, outcome);
   if (unsettled) throw notMigrated(migration, { ...outcome, failures: [unsettled] });
-  return `running on ${target.name}${way === "restart" && !unfinished ? `, after ${timeSpan(tookMs)} of downtime` : ""}`;
+  // A guest with directories has been off since before this.
+  const isTimed = way === "restart" && !unfinished && !migration.directories?.length;
+  return `running on ${target.name}${isTimed ? `, after ${timeSpan(tookMs)} of downtime` : ""}`;
 }
 
 /** Ends the records of a guest that is on the target. Its cards come first, because the failback expects their bridges. */

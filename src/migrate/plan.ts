@@ -21,6 +21,7 @@ import { type MigrationRecord, readMigrationRecords } from "../state/records/mig
 import { expectedRate } from "../state/uplinks.ts";
 import { bytesOf } from "../storage/replicas.ts";
 import { type Choices, type Destination, readDestination } from "./assess.ts";
+import { type DirectoryReturn, directoryFinder, findSplitGroups, withGroupsTogether } from "./directories.ts";
 import { type Failback, formatFailback, needsRestart, withMoves } from "./failback.ts";
 import { formatFullCopy, fullCopyNotes, type Route } from "./full-copy.ts";
 import { readMachine, whyNotLive } from "./live.ts";
@@ -63,6 +64,8 @@ export interface Migration extends Transport {
   /** The record of an earlier run that did not see the guest running again. It must run in the end, even if it is off now. */
   readonly unfinished?: MigrationRecord | undefined;
   readonly failback?: Failback | undefined;
+  /** The clones of mirrors whose files return with it. Guests that share one have the same object. */
+  readonly directories?: readonly DirectoryReturn[];
   /** What else the plan has to say about the guest. */
   readonly remarks?: readonly string[];
   /** What becomes of its network cards. It is undefined if the guest is on the target already. */
@@ -112,6 +115,7 @@ export async function findMigrations(
     "migrate",
     wanted.map(({ id }) => id),
   );
+  const findDirectories = directoryFinder(cluster, target, adjustments);
   const migrations: Migration[] = [];
   const left: Refused[] = [];
   for (const guest of wanted) {
@@ -126,6 +130,8 @@ export async function findMigrations(
         "E_MOVE",
         `${guest.title} cannot be migrated`,
       );
+      // An undo leaves the directories at home as they are, and their clones become saved data.
+      const directories = request.switchData?.has(guest.id) ? [] : await findDirectories(guest);
       const migration =
         guest.home !== target.name
           ? await findMigration(cluster, config, guest, destination, request, unfinished)
@@ -135,7 +141,7 @@ export async function findMigrations(
       if (!migration) continue;
       assertKeepsRouting(needed, config, migration);
       if (migration.way !== "off" && (unfinished || guest.home !== target.name)) destination.reserve(guest);
-      migrations.push(migration);
+      migrations.push({ ...migration, directories });
     } catch (cause) {
       const error =
         unfinished && guest.home !== target.name && cause instanceof UserError
@@ -146,8 +152,10 @@ export async function findMigrations(
       left.push({ guest, error, why: error.code === "E_MOVE" ? error.likely : summaryOf(error).message });
     }
   }
+  const split = await findSplitGroups(cluster, migrations);
+  for (const [{ guest }, error] of split) left.push({ guest, error, why: error.likely });
   if (!request.isFailback && guests !== "all") throwAll(left.map(({ error }) => error));
-  return { migrations, left };
+  return { migrations: withGroupsTogether(migrations.filter((one) => !split.has(one))), left };
 }
 
 /** A guest that is on the target already sends nothing there, and is only started if its migration is unfinished. */

@@ -21,6 +21,7 @@ import { checkCpuCount, checkDefaultArch, checkKvm, checkMachine, checkMemory } 
 import { checkBootDevice } from "./checks/devices.ts";
 import { checkHostCode } from "./checks/files.ts";
 import { checkKey } from "./checks/keys.ts";
+import { useMirrors } from "./checks/mirrors.ts";
 import { checkSpace } from "./checks/space.ts";
 import { checkAvoided, checkHa, checkProperties } from "./checks/state.ts";
 import { replicaNodes } from "./checks/unreplicated.ts";
@@ -52,6 +53,7 @@ export function assessGuest(
   checkProperties(context);
   checkHa(context, source);
   checkAvoided(context);
+  useMirrors(context, source);
   const stuck =
     source.kind === "replica" && plan?.disks.some(({ fate }) => fate === "blocks") && describeObstacles(plan);
   if (stuck) context.remarks.add(`its replica is no longer updated, because ${stuck.why}. Fix: ${stuck.fix}`);

@@ -5,6 +5,7 @@ import { listed } from "../format.ts";
 import type { Backup, NodeBackups } from "../pve/guests/backups.ts";
 import type { GuestSetup } from "../pve/guests/guest.ts";
 import type { Reason, ReplicaPlan } from "../replica-plan/types.ts";
+import type { MirrorUse } from "./directories.ts";
 import type { NodeFacts } from "./node-facts.ts";
 
 /** The data from which the guest would start. */
@@ -61,6 +62,7 @@ export interface Adjustment {
   readonly value: string | undefined;
   /**
    * - "data": a disk, a bind mount or a shared directory is left out
+   * - "directory": a directory is replaced with its mirror
    * - "script": a hookscript or cloud-init snippet is left out
    * - "device": a passed-through device is left out
    * - "cd": a drive is emptied or left out
@@ -68,7 +70,7 @@ export interface Adjustment {
    * - "hardware": the virtual hardware changes, or a pinning to the host's CPUs is left out
    * - "state": the memory of a hibernated VM is discarded. It must never be restored, because the disks have changed.
    */
-  readonly kind: "data" | "script" | "device" | "cd" | "network" | "hardware" | "state";
+  readonly kind: "data" | "directory" | "script" | "device" | "cd" | "network" | "hardware" | "state";
   readonly summary: Summary;
   /** Such as "usb0 is a device of pve1". */
   readonly why: string;
@@ -76,6 +78,8 @@ export interface Adjustment {
   readonly fix: string;
   /** The data or the scripts that it leaves out. */
   readonly items?: readonly LeftOutItem[];
+  /** The mirrors to which `value` leads. */
+  readonly mirrors?: readonly MirrorUse[];
 }
 
 /** What the guest starts without, such as "usb0", or with, such as "net0 on vmbr1". */

@@ -9,6 +9,7 @@ import { haveSameMarks, marksOf } from "../pve/guests/identity.ts";
 import { keyIs, needOf } from "../pve/traits/config-keys.ts";
 import { holdsData } from "../replica-plan/host-paths.ts";
 import type { Adjustment, LeftOutItem } from "./assessment.ts";
+import { mappedEntry } from "./directories.ts";
 
 type Facts = Pick<ClusterFacts, "leftOut" | "mappings">;
 
@@ -24,7 +25,9 @@ interface Taken {
 export function withItems(facts: Facts, guest: GuestSetup, adjustment: Adjustment): Adjustment {
   const { kind, key, value, code, summary } = adjustment;
   if (kind !== "data" && kind !== "device" && kind !== "script") return adjustment;
-  const kept = value?.split("\n") ?? [];
+  // A mirror that is up to date leaves nothing out.
+  const mirrored = code === "not-synced" ? [] : (adjustment.mirrors ?? []).map(({ source }) => source.line);
+  const kept = [...(value?.split("\n") ?? []), ...mirrored];
   const lines = (nextSettings(guest).get(key) ?? "").split("\n").filter((line) => !kept.includes(line));
   const taken = lines.flatMap((line) =>
     kind === "script" ? scriptIn(line) : dataIn(facts, guest, key, line, kind === "data"),
@@ -87,13 +90,22 @@ function usbAddressOf({ mappings }: Facts, { home }: GuestSetup, value: string):
   return /^[\da-f]+[:-][\da-f.]+$/.exec(address?.toLowerCase().replaceAll("0x", "") ?? "")?.[0];
 }
 
-function itemOf({ leftOut }: Facts, guest: GuestSetup, { id, name, path, bytes }: Taken): LeftOutItem {
-  const choice = leftOut.choices.find((one) => one.guest === guest.id);
-  const measured = leftOut.hostData.find((one) => one.node === guest.home && one.id === path);
+function itemOf(facts: Facts, guest: GuestSetup, { id, name, path, bytes }: Taken): LeftOutItem {
+  const measured = facts.leftOut.hostData.find((one) => one.node === guest.home && one.id === path);
   return {
     ...{ id, name, size: bytes ? size(bytes) : (measured?.size ?? null) },
-    isChosen: choice?.ids.includes(id) === true && haveSameMarks(choice.marks, marksOf(guest)),
+    isChosen: isLeftOutByChoice(facts, guest, id),
   };
+}
+
+/** Takes the volume, path or mapping as the guest's configuration spells it. */
+export function isLeftOutByChoice(
+  { leftOut }: Pick<Facts, "leftOut">,
+  guest: GuestSetup,
+  id: string,
+): boolean {
+  const choice = leftOut.choices.find((one) => one.guest === guest.id);
+  return choice?.ids.includes(id) === true && haveSameMarks(choice.marks, marksOf(guest));
 }
 
 function scriptIn(line: string): Taken[] {
@@ -132,10 +144,4 @@ function volumeTaken(volume: GuestVolume): Taken {
   return storageId === undefined
     ? { id, name: id, path: id, bytes }
     : { id, name: options.get("mp") ?? slot, bytes };
-}
-
-function mappedEntry(mappings: ClusterFacts["mappings"]["dir"], id: string | undefined, node: string) {
-  return (mappings.find((one) => one.id === id)?.settings ?? [])
-    .flatMap(([setting, value]) => (setting === "map" ? [propertiesOf(value)] : []))
-    .find((entry) => entry.get("node") === node);
 }

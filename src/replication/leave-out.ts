@@ -64,7 +64,7 @@ async function withdrawSteps(cluster: Cluster, guests: readonly GuestSetup[]): P
     .map((guest) => choiceStep(cluster, guest, `count all data of ${guest.title} again`, () => []));
 }
 
-function choiceStep(
+export function choiceStep(
   cluster: Cluster,
   guest: GuestSetup,
   title: string,

@@ -5,6 +5,14 @@ import { findHindrance } from "../activity/read.ts";
 import { hindranceTo, refuseFor } from "../activity/rules.ts";
 import type { Cluster } from "../cluster/cluster.ts";
 import { readClusterFacts } from "../cluster/guests/cluster-facts.ts";
+import {
+  chooseVersion,
+  hideSteps,
+  type MountedDirectory,
+  readHistories,
+  shownAt,
+  showStep,
+} from "../directories/points.ts";
 import { afterChanges, UserError } from "../errors.ts";
 import { applySteps, type Plan } from "../host/step.ts";
 import { agreed, type Consent, type Ui } from "../host/ui.ts";
@@ -64,6 +72,7 @@ export interface RestoreResult {
   /** The guest ran before the restore, but does not run now. */
   readonly hasNotStarted?: boolean;
   readonly volumes?: readonly MountedVolume[];
+  readonly directories?: readonly MountedDirectory[];
   readonly archives?: readonly FileArchive[];
 }
 
@@ -79,6 +88,7 @@ export async function restore(cluster: Cluster, options: RestoreOptions, ui: Ui)
     });
     return result();
   };
+  if (guest.startsWith("/")) return showDirectory(cluster, options, apply);
   const begun = await findBegun(cluster, options);
   if (begun) return resume(cluster, begun, options, apply);
   const phase = ui.progress.phase("Points", `reading those of guest ${guest}`);
@@ -89,8 +99,9 @@ export async function restore(cluster: Cluster, options: RestoreOptions, ui: Ui)
   phase.ok(found.unknown.size === 0 ? "read" : `read, except on ${[...found.unknown.keys()].join(", ")}`);
   if (action === "unmount") {
     const plan = planUnmount(cluster, guest, found);
-    if (plan.steps.length === 0) return { outcome: "nothing to do", guest };
-    return apply(plan, () => ({ outcome: "unmounted", guest }));
+    const steps = [...plan.steps, ...hideSteps(await readHistories(cluster, guest))];
+    if (steps.length === 0) return { outcome: "nothing to do", guest };
+    return apply({ ...plan, steps }, () => ({ outcome: "unmounted", guest }));
   }
   if (
     action === "delete" &&
@@ -137,10 +148,15 @@ export async function restore(cluster: Cluster, options: RestoreOptions, ui: Ui)
   const chosen = { guest, point: point.name };
   if (action === "mount") {
     const volumes: MountedVolume[] = [];
-    return apply(planMount(cluster, point, found, volumes), () => ({
+    const directories: MountedDirectory[] = [];
+    const plan = planMount(cluster, point, found, volumes);
+    const shown = shownAt(await readHistories(cluster, guest), point.timeMs);
+    const steps = [...plan.steps, ...shown.map((one) => showStep(cluster, one, directories))];
+    return apply({ ...plan, steps }, () => ({
       outcome: "mounted",
       ...chosen,
       volumes,
+      ...(directories.length > 0 && { directories }),
     }));
   }
   if (point.isOfDeleted && isWhole(point, found)) return undelete(cluster, point, found, options, apply);
@@ -153,6 +169,20 @@ export async function restore(cluster: Cluster, options: RestoreOptions, ui: Ui)
 }
 
 type Apply = (plan: Plan, result: () => RestoreResult | Promise<RestoreResult>) => Promise<RestoreResult>;
+
+/** The points of a directory are only mounted, because several guests may use it. `guest` is its path. */
+async function showDirectory(cluster: Cluster, { guest, point, action }: RestoreOptions, apply: Apply) {
+  const histories = await readHistories(cluster, guest);
+  if (action === "unmount") {
+    const steps = hideSteps(histories);
+    if (steps.length === 0) return { outcome: "nothing to do", guest } as const;
+    return apply({ title: "Plan", steps, losses: [] }, () => ({ outcome: "unmounted", guest }));
+  }
+  const shown = chooseVersion(histories, guest, point);
+  const directories: MountedDirectory[] = [];
+  const plan = { title: "Plan", steps: [showStep(cluster, shown, directories)], losses: [] };
+  return apply(plan, () => ({ outcome: "mounted", guest, point: shown.version.name, directories }));
+}
 
 /** The interrupted restore that this request continues. Throws if the guest's disks are in another exchange. */
 async function findBegun(cluster: Cluster, { guest, point, action, as = guest }: RestoreOptions) {

@@ -28,6 +28,7 @@ export const SERVICES: Readonly<Record<string, Entry>> = {
   "copy --due JOB": { load: async () => (await import("./sync.ts")).runDueJob },
   "copy --now JOB": { load: async () => (await import("./sync.ts")).runJobNow },
   "copy --backups": { load: async () => (await import("./backup-copies.ts")).copyBackups },
+  "copy --directories": { load: async () => (await import("./directories.ts")).mirrorDirectories },
   "copy --before-backup JOB": {
     load: async () => (await import("../backups/hook.ts")).admitBackup,
   },

@@ -1,5 +1,6 @@
 import { releaseSteps } from "../activity/pauses.ts";
 import { backupCopiesPart } from "../backups/index.ts";
+import { directoriesPart } from "../directories/index.ts";
 import { replacedDisksPart, servicesPart, testFailoverPart } from "../failover/index.ts";
 import { networkPart, networkServicePart, nodeLansPart } from "../guest-network/index.ts";
 import { shapingPart } from "../links/index.ts";
@@ -90,6 +91,7 @@ export const PARTS: readonly Part[] = [
   replacedDisksPart,
   transferLimitPart,
   { ...backupCopiesPart, units: [COPIES_UNIT] },
+  directoriesPart,
 
   // Restore points and test failovers.
   { ...restorePointsPart, units: ["tailmox-restore-points.service"] },

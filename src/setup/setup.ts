@@ -8,6 +8,7 @@ import { wrap } from "../format.ts";
 import { agreed, type Guide } from "../host/ui.ts";
 import { alertsStage } from "./alerts.ts";
 import { backupsStage } from "./backups.ts";
+import { directoriesStage } from "./directories.ts";
 import { disksStage } from "./disks.ts";
 import { networkStage } from "./guest-network.ts";
 import { shapingStage } from "./links.ts";
@@ -31,6 +32,7 @@ export const STAGES: readonly Stage[] = [
   limitStage,
   replicationStage,
   backupsStage,
+  directoriesStage,
   restorePointsStage,
   networkStage,
   alertsStage,

@@ -8,6 +8,7 @@ import { LIST_REPLICATED_LVS } from "../host/programs.ts";
 import { rememberLast } from "../host/remember-last.ts";
 import { unix } from "../host/unix-text.ts";
 import { LIST_THIN, parseThin, type ThinListing } from "./lvm/list.ts";
+import { type MirrorName, parseMirrorName } from "./mirror-names.ts";
 import type { PoolSpace } from "./pool.ts";
 import { guestOfDisk } from "./volume-names.ts";
 import LIST_STORAGES from "./zfs/list-storages.pl" with { type: "text" };
@@ -44,6 +45,8 @@ export interface StorageFacts {
   readonly thin?: ThinListing | undefined;
   /** The names of the scheduled restore points on ZFS, by VMID. */
   readonly zfsPoints?: ReadonlyMap<string, readonly string[]> | undefined;
+  /** The volumes that hold mirrors of directories. */
+  readonly mirrors?: readonly MirrorName[] | undefined;
   /** By a storage's dataset. */
   readonly space: ReadonlyMap<string, PoolSpace> | undefined;
 }
@@ -58,13 +61,19 @@ interface DatasetFacts {
 export function parseStorageFacts(answers: Answers): StorageFacts {
   const lvs = outputOf(answers, "nodeThin");
   const space = outputOf(answers, "poolSpace");
+  const thin = lvs === undefined ? undefined : parseThin(lvs);
+  const snapshots = outputOf(answers, "nodeSnapshots");
+  const names = [...(thin?.lvs.map(({ name }) => name) ?? []), ...(snapshots?.match(MIRROR_SNAPSHOT) ?? [])];
   return {
-    datasets: parseDatasets(outputOf(answers, "nodeDatasets"), outputOf(answers, "nodeSnapshots")),
-    thin: lvs === undefined ? undefined : parseThin(lvs),
+    datasets: parseDatasets(outputOf(answers, "nodeDatasets"), snapshots),
+    thin,
+    mirrors: names.flatMap((name) => parseMirrorName(name) ?? []),
     space: space === undefined ? undefined : spaceIn(space),
     zfsPoints: parsePoints(answers.get(POINTS_ANSWER) ?? pointsAnswer(answers)),
   };
 }
+
+const MIRROR_SNAPSHOT = unix(/(?<=\/)tailmox-dir-\w+@.+$/gm);
 
 /** The name under which a monitor passes on the restore points, which it filters out of "nodeSnapshots". */
 export const POINTS_ANSWER = "nodePoints";
@@ -116,7 +125,8 @@ function parseDatasets(
 
 /** Filters that reduce an answer to what its parser uses, by the name of the probe. */
 export const STORAGE_FILTERS = {
-  nodeSnapshots: (text: string) => text.match(unix(/^.+@__replicate_\d.+\n/gm))?.join("") ?? "",
+  nodeSnapshots: (text: string) =>
+    text.match(unix(/^.+(?:@__replicate_\d|\/tailmox-dir-\w+@).+\n/gm))?.join("") ?? "",
 };
 
 /** The form of any probe that may run all day, because it does not wake the disks of a pool that is no storage. */

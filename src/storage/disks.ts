@@ -4,6 +4,7 @@
  */
 
 import type { Cluster } from "../cluster/cluster.ts";
+import type { Section } from "../pve/files/section-file.ts";
 import type { GuestSetup } from "../pve/guests/guest.ts";
 import { readSetups } from "../pve/guests/guest.ts";
 import { thinPoolsOf } from "../pve/guests/storage.ts";
@@ -20,6 +21,7 @@ import { runJob } from "./replicas.ts";
 import type { ReplicatedGuest } from "./replicated-guest.ts";
 import { readReplicatedGuest } from "./replicated-guest.ts";
 import { thinDriver as thin } from "./thin/driver.ts";
+import { thinMirrorPools } from "./thin/mirrors.ts";
 import { planSnapshotReturn } from "./thin/own-snapshots.ts";
 import { promote } from "./thin/promote.ts";
 import { otherKind } from "./thin/run.ts";
@@ -29,6 +31,7 @@ import type { Sides } from "./unreplicated.ts";
 import type { Scope } from "./volume.ts";
 import { zfsDriver as zfs, zfsGuard, zfsUpkeep } from "./zfs/driver.ts";
 import { rebaseReplicas, updateReplica } from "./zfs/exchange.ts";
+import { zfsMirrorPools } from "./zfs/mirrors.ts";
 
 export { readLogicalBytes } from "../storage-tools/zfs/datasets.ts";
 export { transferLimitPart } from "./zfs/job-rates.ts";
@@ -190,6 +193,9 @@ export const driver = {
   /** ZFS checks its own data. */
   verify: async (...args: Parameters<typeof verifyReplica>) =>
     args[1].pools.some(isThin) ? verifyReplica(...args) : "needless",
+  /** The pools of a node that can hold the mirrors of directories, with the volumes of those. */
+  mirrorPools: async (node: PveNode, storages: readonly Section[]) =>
+    (await Promise.all([zfsMirrorPools(node, storages), thinMirrorPools(node)])).flat(),
   findLeftOver,
   /** On ZFS, a snapshot in saved data is of another history than the guest's disks, and cannot join them. */
   planSnapshotReturn,

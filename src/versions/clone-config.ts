@@ -9,6 +9,7 @@ import { isContained } from "../pve/guests/host-settings.ts";
 import { withoutUid } from "../pve/guests/uid.ts";
 import { keyIs } from "../pve/traits/config-keys.ts";
 import { isTestVmid } from "../state/records/scheduled-tests.ts";
+import { cloneAt } from "../storage-tools/mirror-names.ts";
 import { guestOfDisk, isCloudInitName, TEST_INFIX } from "../storage-tools/volume-names.ts";
 
 const TAG = "tailmox-rehearsal";
@@ -21,7 +22,9 @@ export function hasCloneTag({ settings }: Pick<GuestSetup, "settings">): boolean
 export function isClone({ id, settings }: GuestSetup): boolean {
   if (!isTestVmid(id) || !hasCloneTag({ settings })) return false;
   const own = volumesOf({ settings }).filter((volume) => !volume.isCdrom && !isImage(volume));
-  return own.every(({ volid }) => volid.includes(`-${id}${TEST_INFIX}`));
+  return own.every(
+    ({ volid }) => volid.includes(`-${id}${TEST_INFIX}`) || cloneAt(volid)?.clone.use === `${id}-rehearsal`,
+  );
 }
 
 /** The VMID in the name of a volume, if a test failover may have created it. */

@@ -14,6 +14,7 @@ import { type Vnet, vnetsOf } from "../../pve/vnets.ts";
 import { BACKUP_COPIES_STATE, type BackupCopy } from "../../state/records/backup-copies.ts";
 import { BACKUP_LISTINGS_STATE, type BackupListing } from "../../state/records/backup-listings.ts";
 import { LEFT_OUT_STATE, type LeftOutRecords, NOTHING_LEFT_OUT } from "../../state/records/left-out.ts";
+import { MIRRORS_STATE, type Mirror } from "../../state/records/mirrors.ts";
 import { NETWORK_FILE, NETWORK_STATE, type NetworkTable } from "../../state/records/network.ts";
 import { NEEDED_STATE, type RecordedNeed } from "../../state/records/no-quorum.ts";
 import { NODE_LANS_STATE, type NodeLans } from "../../state/records/node-lans.ts";
@@ -52,6 +53,7 @@ export interface ClusterFacts {
   /** Which guests were running when their nodes last looked. */
   readonly guestPower: readonly GuestPower[];
   readonly leftOut: LeftOutRecords;
+  readonly mirrors: readonly Mirror[];
 }
 
 /** By a name that can serve as that of a probe. Any of these files may be missing. */
@@ -82,6 +84,7 @@ export const CLUSTER_FILES = {
   backupCopies: BACKUP_COPIES_STATE.path,
   guestPower: RUNNING_STATE.path,
   leftOut: LEFT_OUT_STATE.path,
+  mirrors: MIRRORS_STATE.path,
 } as const;
 
 /** `textOf` gets a path from CLUSTER_FILES. */
@@ -112,6 +115,7 @@ export function parseClusterFacts(textOf: (path: string) => string | undefined):
     backupCopies: usableState(BACKUP_COPIES_STATE, textOf(BACKUP_COPIES_STATE.path))?.backupCopies ?? [],
     guestPower: usableState(RUNNING_STATE, textOf(RUNNING_STATE.path))?.guestPower ?? [],
     leftOut: usableState(LEFT_OUT_STATE, textOf(LEFT_OUT_STATE.path)) ?? NOTHING_LEFT_OUT,
+    mirrors: usableState(MIRRORS_STATE, textOf(MIRRORS_STATE.path))?.mirrors ?? [],
     networkError: network ? undefined : stateError(NETWORK_STATE, textOf(NETWORK_FILE)),
   };
 }

@@ -70,7 +70,7 @@ export function leftOutOn(
     const change = { key: slot.key, section: slot.section, value: original.value };
     // A disk that was added elsewhere gets the first name that is free there, which may be that of the absent disk.
     const isTaken =
-      change.value !== undefined && slot.value === undefined && named.includes(diskOf(change) ?? "");
+      change.value !== undefined && diskOf(slot) === undefined && named.includes(diskOf(change) ?? "");
     if (original.isUntouched && !isTaken && isPresent(guest, slot)) changes.push(change);
     else if (isCurrent(slot) || isPendingSection(slot.section)) overridden.push(change);
   }
@@ -232,7 +232,8 @@ export function diskOf({ key, value }: SettingChange): string | undefined {
 export function disksOf(records: readonly Pick<AdjustmentRecord, "adjustments">[]): string[] {
   const removed = records
     .flatMap(({ adjustments }) => adjustments)
-    .filter((one) => one.value === undefined && !isHibernation(one));
+    // The mirror of a container's volume takes its place as a bind mount.
+    .filter((one) => diskOf(one) === undefined && !isHibernation(one));
   return [...new Set(removed.flatMap(({ key, was }) => diskOf({ key, value: was }) ?? []))];
 }
 

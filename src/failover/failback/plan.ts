@@ -4,6 +4,7 @@ import type { Cluster } from "../../cluster/cluster.ts";
 import { clock } from "../../host/clock.ts";
 import { linesOf } from "../../host/plan.ts";
 import type { Step } from "../../host/step.ts";
+import { withGroupsTogether } from "../../migrate/directories.ts";
 import { planMigrations } from "../../migrate/migrate.ts";
 import { findMigrations, type Migration, type MigrationRequest } from "../../migrate/plan.ts";
 import { startupOf } from "../../pve/guests/config.ts";
@@ -43,17 +44,18 @@ export async function planFailback(
   const plans = await Promise.all(
     found.map(({ migrations, request }) => planMigrations(cluster, migrations, request)),
   );
-  const moves = plans
+  const inBootOrder = plans
     .flatMap((plan) => plan.moves)
-    .map(({ migration: { guest, target, way, summary }, step }): Move => {
-      const title = `${formatRoute({ guest, target: target.name })}: ${summary}`;
-      const move: Step["do"] = async (host, onProgress) => {
-        await clearStuckReplicas(cluster, { guest: guest.id, target: target.name });
-        return step.do(host, onProgress);
-      };
-      return { guest, target: target.name, way, step: { ...step, title, do: move } };
-    })
+    .map(({ migration, step }) => ({ ...migration, step }))
     .sort((one, other) => byBootOrder(one.guest, other.guest));
+  const moves = withGroupsTogether(inBootOrder).map(({ guest, target, way, summary, step }): Move => {
+    const title = `${formatRoute({ guest, target: target.name })}: ${summary}`;
+    const move: Step["do"] = async (host, onProgress) => {
+      await clearStuckReplicas(cluster, { guest: guest.id, target: target.name });
+      return step.do(host, onProgress);
+    };
+    return { guest, target: target.name, way, step: { ...step, title, do: move } };
+  });
   const syncing = plans
     .flatMap(({ later }) => later)
     .map(({ guest }) => ({

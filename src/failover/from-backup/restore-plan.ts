@@ -119,7 +119,7 @@ export async function planRestores(
  */
 async function disksToRestore(host: Reader, { guest, node, backup, adjustments }: Wanted) {
   const disks = backedUpDisks(guest, backup);
-  for (const { key, value } of adjustments) if (value === undefined) disks.delete(key);
+  for (const { key, value, mirrors } of adjustments) if (value === undefined || mirrors) disks.delete(key);
   for (const { slot, volid, storage, isShared } of guest.disks) {
     if (!isShared || !storage || !disks.has(slot) || slot === systemDiskOf(guest)?.slot) continue;
     const volumes = await listVolumes(host, node, storage.id);

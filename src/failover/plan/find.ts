@@ -3,6 +3,7 @@ import { formatOld } from "../../ages.ts";
 import type { Cluster } from "../../cluster/cluster.ts";
 import type { ClusterFacts } from "../../cluster/guests/cluster-facts.ts";
 import { formatCards } from "../../cluster/guests/reach.ts";
+import { mirrorsOf } from "../../directories/clones.ts";
 import { UserError } from "../../errors.ts";
 import { formatGuests } from "../../format.ts";
 import { clock } from "../../host/clock.ts";
@@ -308,8 +309,16 @@ export function formatCandidates({
         `${guest.title}: starts on ${target} ${restore ? formatBackup(restore) : point ? `from ${describePoint(point)}` : from(ms)}` +
           (adjustments.length > 0 ? `, ${formatAdjustments(adjustments)}` : ""),
         ...warn(guest, [
-          ...new Set(adjustments.map((one) => `${formatAdjustments([one])}, because ${one.why}`)),
+          ...new Set(
+            adjustments
+              .filter(({ kind }) => kind !== "directory")
+              .map((one) => `${formatAdjustments([one])}, because ${one.why}`),
+          ),
         ]),
+        ...mirrorsOf({ adjustments }).map(
+          ({ source, timeMs }) =>
+            `${guest.title}: the mirror of ${source.path} is ${formatOld(timeMs, clock.now())}`,
+        ),
         ...formatCards(guest.title, target, cards),
         ...warn(guest, [...remarks, ...unknowns]),
       ],

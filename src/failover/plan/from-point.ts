@@ -3,11 +3,15 @@
 import { endExchange, endSwitch } from "../../activity/pauses.ts";
 import { hasBreakableLock } from "../../activity/rules.ts";
 import type { Cluster } from "../../cluster/cluster.ts";
+import { mirrorsOf } from "../../directories/clones.ts";
+import { versionAt } from "../../directories/points.ts";
 import { obstacleOf, reasonOf } from "../../errors.ts";
 import { withoutMark } from "../../format.ts";
 import type { Left, Placed } from "../../placement/assess.ts";
+import { type MirrorUse, redirected } from "../../placement/directories.ts";
 import { readSetup } from "../../pve/guests/guest.ts";
 import type { PveNode } from "../../pve/nodes.ts";
+import type { SettingChange } from "../../state/records/adjustments.ts";
 import { readFailovers } from "../../state/records/failover-file.ts";
 import { type FailoverRecord, nameOf } from "../../state/records/failovers.ts";
 import { readSavedConfig, saveConfig } from "../../state/records/saved-configs.ts";
@@ -15,11 +19,16 @@ import { readOpenSwitches } from "../../state/records/switches.ts";
 import { choosePoint, explainChoice, findVersion } from "../../versions/choose.ts";
 import { readVersions, replicaName } from "../../versions/list.ts";
 import { planSwitch } from "../../versions/plan-switch.ts";
+import { parseTime } from "../../versions/times.ts";
 import type { DiskVersion, Versions } from "../../versions/version.ts";
 import { prepareStart, switchDisks } from "../make-live.ts";
 
 /** Finds the point that `word` means for each guest on its new node. A guest without one must not start from its replica. */
-export async function withPoints<T extends Placed>(cluster: Cluster, all: readonly T[], word: string) {
+export async function withPoints<T extends Placed & { readonly changes: readonly SettingChange[] }>(
+  cluster: Cluster,
+  all: readonly T[],
+  word: string,
+) {
   const placed: T[] = [];
   const left: Left[] = [];
   const ids = all.map(({ guest }) => guest.id);
@@ -35,11 +44,41 @@ export async function withPoints<T extends Placed>(cluster: Cluster, all: readon
       const point = choosePoint(own, guest.id, word);
       const plan = await planSwitch(cluster, { ...guest, home: node }, point, found, false);
       const remarks = [...planned.remarks, ...explainChoice(word, point), ...plan.remarks.map(withoutMark)];
-      placed.push({ ...planned, point, copiedMs: point.timeMs, remarks });
+      placed.push({
+        ...withMirrorsAt(planned, parseTime(word)?.untilMs ?? point.timeMs),
+        point,
+        copiedMs: point.timeMs,
+        remarks,
+      });
     });
     if (error) left.push({ guest, why: `on ${node}, ${reasonOf(error)} (${error.fix})` });
   }
   return { placed, left };
+}
+
+/** Guests that share a directory get the same version of it, as long as `timeMs` is the same. */
+function withMirrorsAt<T extends Placed & { readonly changes: readonly SettingChange[] }>(
+  planned: T,
+  timeMs: number,
+): T {
+  const earlier = (use: MirrorUse): MirrorUse => {
+    const version = versionAt(use.versions, timeMs) ?? use.versions[0] ?? use.version;
+    return version === use.version ? use : { ...use, version, timeMs: version.timeMs };
+  };
+  const redirect = <Change extends SettingChange>(change: Change): Change => ({
+    ...change,
+    value: mirrorsOf(planned).reduce(
+      (value, use) => value?.replace(redirected(use), () => redirected(earlier(use))),
+      change.value,
+    ),
+  });
+  return {
+    ...planned,
+    adjustments: planned.adjustments.map((one) =>
+      one.mirrors ? { ...redirect(one), mirrors: one.mirrors.map(earlier) } : one,
+    ),
+    changes: planned.changes.map(redirect),
+  };
 }
 
 /** Takes a guest that has been reassigned back to a snapshot, or to its last complete sync. It can be repeated. */

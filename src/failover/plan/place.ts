@@ -245,7 +245,9 @@ export function complete({ replicas: all, facts, tasks }: Survey, placed: Placed
   const { guest, node, source, adjustments } = placed;
   const replicas = all.get(node) ?? { storages: facts.storages, datasets: new Map() };
   const leftOut = volumesOf({ settings: nextSettings(guest) })
-    .filter(({ slot }) => adjustments.some(({ key, value }) => key === slot && value === undefined))
+    .filter(({ slot }) =>
+      adjustments.some(({ key, value, mirrors }) => key === slot && (value === undefined || mirrors)),
+    )
     .map(({ volid }) => volid);
   // Proxmox migrates no guest that names a storage which its node lacks, even for an unused disk.
   for (const { role, volid } of volumesOf(guest)) {

@@ -3,6 +3,7 @@ import { readClusterFacts } from "../../cluster/guests/cluster-facts.ts";
 import { changedSettings } from "../../cluster/guests/left-out.ts";
 import { whyNotReached } from "../../cluster/guests/reach.ts";
 import { allowIdMap } from "../../cluster/replicas/id-maps.ts";
+import { attachTestClones, deleteTestClones, mirrorsOf } from "../../directories/clones.ts";
 import { reasonOf, UserError } from "../../errors.ts";
 import { formatGuests, timeSpan } from "../../format.ts";
 import { clock } from "../../host/clock.ts";
@@ -259,10 +260,14 @@ export function testGuest(
       results.push(result);
       const expected = await bootSignOf(cluster, guest);
       const beganMs = clock.now();
-      const boot: Boot = async (host, clone, untried, dataMs) => {
+      let cloneId: string | undefined;
+      const boot: Boot = async (host, clone, lacking, dataMs) => {
         result.ageMs = beganMs - dataMs;
         if (await options.mustEnd?.()) throw interrupted("between");
         await allowIdMap(host, guest);
+        cloneId = clone.id;
+        const attached = await attachTestClones(cluster, planned, clone);
+        const untried = lacking.filter((key) => !attached.includes(key));
         await cluster.guests.start(host, clone).catch(blameHookscript);
         onProgress("waiting for it to boot");
         const sign = await waitForBoot(cluster, expected, host, clone, options);
@@ -277,6 +282,10 @@ export function testGuest(
       } catch (error) {
         Object.assign(result, { ok: false, words: reasonOf(error) });
         throw error;
+      } finally {
+        // The timer deletes what a failure leaves.
+        if (cloneId !== undefined && mirrorsOf(planned).length > 0)
+          await deleteTestClones(cluster, target, cloneId).catch(() => undefined);
       }
       return `${result.words} after ${timeSpan(result.startMs)}`;
     },

@@ -1,6 +1,8 @@
 import { dirname } from "node:path/posix";
+import { obstacleOf } from "../../errors.ts";
 import { bytesOf } from "../../host/bytes.ts";
 import type { Argv, Host, Reader } from "../../host/host.ts";
+import { waitFor } from "../../host/run.ts";
 import { transientArgv } from "../../host/transient.ts";
 import { unix } from "../../host/unix-text.ts";
 import { thinFailure } from "../../storage-tools/lvm/programs.ts";
@@ -8,6 +10,7 @@ import { mayFreeze } from "./agent.ts";
 import { volumesOf } from "./config.ts";
 import { usesFuse } from "./fuse.ts";
 import { configPath, type GuestSetup } from "./guest.ts";
+import HOLD_STILL from "./hold-still.sh" with { type: "text" };
 import QUIESCE from "./quiesce.pl" with { type: "text" };
 
 /** It is a file, because systemd would expand the variables in a script's text. */
@@ -37,9 +40,71 @@ export function whileQuiesced(
   command: Argv,
   holder: string,
 ): Promise<"done" | NotTaken> {
+  const attached = volumesOf(guest).filter(
+    ({ role, isCdrom }) => (role === "drive" || role === "mount") && !isCdrom,
+  );
+  const disks = guest.disks.filter(
+    ({ slot, dataset = "" }) => volumes.includes(dataset) && attached.some((one) => one.slot === slot),
+  );
+  const request = { disks: disks.length, attached: attached.length, agent: mayFreeze(guest) };
+  return quiesce(node, guest, { ...request, seconds: 10 + 3 * volumes.length, command }, holder);
+}
+
+/**
+ * Freezes or pauses those of the guests that run for the time of `work`, but at most for `limitMs`. The work goes on
+ * whether or not that succeeds, so it has to check for itself that nothing was written.
+ */
+export async function holdStill<T>(
+  node: Host,
+  guests: readonly GuestSetup[],
+  limitMs: number,
+  work: () => Promise<T>,
+): Promise<T> {
+  const markerOf = ({ id }: GuestSetup) => `${dirname(SCRIPT)}/still-${id}`;
+  const release = () =>
+    node.change({ what: "let the guests continue", undo: "nothing", isDetail: true }, async (writer) => {
+      for (const guest of guests) await writer.remove(markerOf(guest));
+    });
+  const seconds = Math.ceil(limitMs / 1000);
+  const holds: Promise<unknown>[] = [];
+  const hold = async (guest: GuestSetup) => {
+    const text = (await node.text(configPath(guest, node.name))) ?? "";
+    const command: Argv = ["sh", "-c", HOLD_STILL, "tailmox", markerOf(guest), String(seconds)];
+    // With two disks and no agent, the script makes the whole guest stand still.
+    const request = { disks: 2, attached: 2, agent: false, seconds: seconds + 5, command };
+    let hasEnded = false;
+    const held = obstacleOf(() => quiesce(node, { ...guest, text }, request, "a copy of its directories"));
+    holds.push(held.finally(() => (hasEnded = true)));
+    await waitFor(30_000, 20, async () => hasEnded || (await node.text(markerOf(guest))) !== undefined);
+  };
+  await release();
+  try {
+    await Promise.all(guests.map(hold));
+    return await work();
+  } finally {
+    await release();
+    await Promise.all(holds);
+  }
+}
+
+/** What quiesce.pl has to know besides the guest's configuration. `seconds` is the limit for the command. */
+interface Request {
+  readonly disks: number;
+  readonly attached: number;
+  readonly agent: boolean;
+  readonly seconds: number;
+  readonly command: Argv;
+}
+
+function quiesce(
+  node: Host,
+  guest: GuestSetup & { readonly text: string },
+  request: Request,
+  holder: string,
+): Promise<"done" | NotTaken> {
   const { tool, id, text } = guest;
+  const { seconds } = request;
   const unit = `tailmox-snapshot-${id}`;
-  const seconds = 10 + 3 * volumes.length;
   const limitS = RELEASE_S + FREEZE_S + seconds + RELEASE_S;
   const argv = transientArgv(["perl", SCRIPT, "run", tool, id], {
     unit,
@@ -54,22 +119,7 @@ export function whileQuiesced(
     ],
   });
   const [path, sha1] = [configPath(guest, node.name), Bun.SHA1.hash(bytesOf(text), "hex")];
-  const attached = volumesOf(guest).filter(
-    ({ role, isCdrom }) => (role === "drive" || role === "mount") && !isCdrom,
-  );
-  const disks = guest.disks.filter(
-    ({ slot, dataset = "" }) => volumes.includes(dataset) && attached.some((one) => one.slot === slot),
-  );
-  const input = JSON.stringify({
-    path,
-    sha1,
-    disks: disks.length,
-    attached: attached.length,
-    agent: mayFreeze(guest),
-    fuse: usesFuse(guest),
-    seconds,
-    command,
-  });
+  const input = JSON.stringify({ path, sha1, ...request, fuse: usesFuse(guest) });
   const change = { what: `take snapshots of guest ${id}`, undo: "see tailmox help replication" };
   return node.change(change, async (writer) => {
     if ((await writer.text(SCRIPT)) !== QUIESCE) await writer.write(SCRIPT, QUIESCE, 0o600);

@@ -65,6 +65,7 @@ const IDENTITIES: Readonly<Record<string, readonly string[]>> = {
   rehearsals: ["node"],
   nodeLans: ["node"],
   hostData: ["node", "id"],
+  mirrors: ["id", "target"],
   restores: ["guest", "node", "vmid"],
   routers: ["guest", "node"],
   switches: ["guest", "node"],

@@ -9,6 +9,7 @@ import { FAILOVERS_STATE } from "../records/failover-format.ts";
 import { LAN_STATE } from "../records/lan-move.ts";
 import { LEFT_OUT_STATE } from "../records/left-out.ts";
 import { migrationState } from "../records/migration.ts";
+import { MIRRORS_STATE } from "../records/mirrors.ts";
 import { NETWORK_STATE } from "../records/network.ts";
 import { NEEDED_STATE } from "../records/no-quorum.ts";
 import { NODE_LANS_STATE } from "../records/node-lans.ts";
@@ -311,6 +312,14 @@ export const CLUSTER_WIDE_FILES: readonly Installed[] = [
     undo: "delete",
     state: BACKUP_COPIES_STATE,
     isShareable: true,
+  },
+  {
+    names: ["/etc/pve/tailmox-directories.json"],
+    purpose: "The [directories](../howto/directories.md) that are mirrored, and the last pass over each",
+    createdBy: "`tailmox-directories.service`",
+    leave: "delete",
+    undo: "delete",
+    state: MIRRORS_STATE,
   },
   {
     names: ["/etc/pve/tailmox-restores.json"],

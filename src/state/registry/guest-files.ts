@@ -42,6 +42,13 @@ export const GUEST_FILES: readonly Installed[] = [
     removedBy: "Only you, because it may have the last copy of a guest",
   },
   {
+    names: ["/mnt/tailmox-directories"],
+    purpose:
+      "The mount points of the [mirrors of directories](../howto/directories.md). A clone on which guests run has a line in `/etc/fstab`, and for a VM also a directory mapping `tailmox-ID`.",
+    createdBy: "`tailmox-directories.service`, a failover or its test, and `restore --mount`",
+    removedBy: "Whatever deletes the volume. The empty directory stays.",
+  },
+  {
     names: ["/var/lib/vz/tailmox-transit"],
     purpose:
       "The disks of a [restored guest on its way back](../trouble/failover-cases.md#guests-that-were-restored-from-a-backup) to or from ZFS. Meanwhile, `/etc/pve/storage.cfg` has the storage `tailmox-transit-VMID`.",

@@ -29,6 +29,12 @@ export const THIN_OBJECTS: readonly Installed[] = [
       "The same work, which renames it, or `tailmox-takeover.service` if the guest stays on its node",
   },
   {
+    names: ["tailmox-dir-ID", "tailmox-dir-ID.VERSION", "tailmox-dir-ID.USE-VERSION"],
+    purpose: "The [mirror of a directory](../howto/directories.md), its versions, and their clones",
+    createdBy: "`tailmox-directories.service`, a failover or its test, and `restore --mount`",
+    removedBy: "`replicate --remove DIRECTORY`. Versions and clones also go when they are no longer needed.",
+  },
+  {
     names: ["tmx_repair-POOL"],
     purpose: "An empty volume, whose creation makes LVM finish an interrupted command",
     createdBy: "`tailmox-thin.service`, after a power failure",

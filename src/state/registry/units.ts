@@ -297,6 +297,12 @@ export const TEMPORARY_UNITS: readonly Units[] = [
     createdBy: "`tailmox-config.service`, when an archive is waiting",
   },
   {
+    names: ["tailmox-directories.service"],
+    sources: ["src/services/directories.ts"],
+    purpose: "Mirrors the [directories](../howto/directories.md) of this node's guests to another site.",
+    createdBy: "`tailmox-config.service`, every hour, with the setting `replicate-directories`",
+  },
+  {
     names: ["tailmox-restore-VMID.service"],
     sources: ["src/failover/from-backup/restore-unit.ts"],
     purpose: "Runs the restore of a backup, and keeps its result until tailmox has read it.",

@@ -1,3 +1,4 @@
+import { MIRROR_PREFIX } from "../../storage-tools/mirror-names.ts";
 import {
   MOUNTED_PREFIX,
   RESTORING_PREFIX,
@@ -23,6 +24,13 @@ export const ZFS_OBJECTS: readonly Installed[] = [
     purpose: "The tag of all holds, including those on the origin snapshots of saved data",
     createdBy: "`tailmox-protect.service`, `failover`, `restore`",
     removedBy: "tailmox, together with what the hold protects",
+  },
+  {
+    names: [`${MIRROR_PREFIX}ID`, `${MIRROR_PREFIX}ID.USE-VERSION`],
+    purpose:
+      "The [mirror of a directory](../howto/directories.md), whose snapshots are its versions, and their clones",
+    createdBy: "`tailmox-directories.service`, a failover or its test, and `restore --mount`",
+    removedBy: "`replicate --remove DIRECTORY`. Versions and clones also go when they are no longer needed.",
   },
   {
     names: [CLONE_PROPERTY],

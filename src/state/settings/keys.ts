@@ -188,6 +188,14 @@ export const BACKUP_COPIES: Setting<boolean> = {
   schema: onOrOff,
 };
 
+export const REPLICATE_DIRECTORIES: Setting<boolean> = {
+  key: "replicate-directories",
+  meaning:
+    "Whether the guests' bind mounts and other directories are mirrored to another site every hour, as far as they fit: on or off.",
+  byDefault: "off",
+  schema: onOrOff,
+};
+
 export const TRANSFER_LIMIT: Setting<TransferLimit> = {
   key: "transfer-limit",
   meaning:
@@ -289,6 +297,7 @@ export const SETTINGS: readonly Setting[] = [
   REPLICATE_SCHEDULE,
   REPLICATE_RATE,
   REPLICATE_WINDOW,
+  REPLICATE_DIRECTORIES,
   BACKUP_COPIES,
   TRANSFER_LIMIT,
   NODE_TRANSFER_LIMIT,

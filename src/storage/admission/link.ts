@@ -14,7 +14,7 @@ import { SETTINGS_STATE } from "../../state/records/settings.ts";
 import { NODE_TRANSFER_LIMIT, REPLICATE_RATE, TRANSFER_LIMIT } from "../../state/settings/keys.ts";
 import { forNode, parseSettings, type Settings } from "../../state/settings/settings.ts";
 import { limitAt, limitsByMinute, type TransferLimit } from "../../state/settings/transfer-limit.ts";
-import { reliableRate, USABLE_SHARE } from "../../state/uplinks.ts";
+import { expectedRate, reliableRate, USABLE_SHARE } from "../../state/uplinks.ts";
 import { ASSUMED_MBIT, type Link } from "./decide.ts";
 
 /** The node's own limit, or else the cluster's. Throws E_STATE_FILE for a damaged setting, unless `how` is "peek". */
@@ -75,4 +75,10 @@ export async function readLink(from: Reader, { limit, linkMbit, jobs }: LinkSett
     if (job) proxmoxMbit += presentMbit(job) ?? Infinity;
   }
   return { limitMbit, proxmoxMbit, linkMbit };
+}
+
+/** Without traffic shaping or a limit, a copy takes half of the link, as the replication that `setup` creates does. */
+export async function ownRate(cluster: Cluster, settings: Settings, from: string, to: string) {
+  if (!(await needsRate(cluster, settings))) return settings.get(REPLICATE_RATE);
+  return (expectedRate(from, to, await readUplinks(cluster.here)) ?? ASSUMED_MBIT) / 2;
 }

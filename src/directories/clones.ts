@@ -1,0 +1,184 @@
+/** The writable clones of mirrors, on which guests run after a failover and in its test. */
+
+import type { Cluster } from "../cluster/cluster.ts";
+import { CLUSTER_FILES, readClusterFacts } from "../cluster/guests/cluster-facts.ts";
+import { reasonOf } from "../errors.ts";
+import { listed } from "../format.ts";
+import type { Step } from "../host/step.ts";
+import type { Placed } from "../placement/assess.ts";
+import type { Adjustment } from "../placement/assessment.ts";
+import {
+  liveCloneOf,
+  livePathOf,
+  type MirrorUse,
+  mappingIdOf,
+  redirected,
+  sourcesOf,
+} from "../placement/directories.ts";
+import { readPveFile } from "../pve/files/pve-files.ts";
+import { editSections, putSections } from "../pve/files/section-file.ts";
+import { editPveFile } from "../pve/files/write.ts";
+import type { GuestId, GuestSetup } from "../pve/guests/guest.ts";
+import type { PveNode } from "../pve/nodes.ts";
+import { needOf } from "../pve/traits/config-keys.ts";
+import { changeSettings, readAdjustments } from "../state/records/adjustments.ts";
+import { deleteVolume, type MirrorVolume, mountVolume } from "../storage/mirrors/volumes.ts";
+import { cloneAt, filesPathOf, type MirrorName, mirrorName } from "../storage-tools/mirror-names.ts";
+import { listTree } from "../storage-tools/rsync/directories.ts";
+import { changedSince } from "../storage-tools/rsync/listing.ts";
+import { filesOf, readBase, readStore, type Store } from "./store.ts";
+
+export function mirrorsOf({ adjustments }: { readonly adjustments: readonly Adjustment[] }): MirrorUse[] {
+  return adjustments.flatMap(({ mirrors = [] }) => mirrors);
+}
+
+/** It precedes the reassignment. A guest for which it fails gets an entry in `failures`, and stays on its node. */
+export function cloneSteps(
+  cluster: Cluster,
+  placed: readonly Placed[],
+  failures: Map<string, string>,
+): Step[] {
+  const users = placed.filter((one) => mirrorsOf(one).length > 0);
+  const paths = new Set(users.flatMap(mirrorsOf).map(({ source }) => source.path));
+  const step: Step = {
+    name: "directories",
+    title: `mount the mirrors of ${listed(paths)} for the guests`,
+    usually: "usually 2 s each",
+    async do() {
+      for (const one of users.filter(({ guest }) => !failures.has(guest.id))) {
+        try {
+          const node = await cluster.node(one.node);
+          for (const use of mirrorsOf(one)) {
+            await mountClone(cluster, node, liveCloneOf(use), "keep");
+            if (needOf(use.source.key) === "virtiofs") await addMapping(node, use, one.guest.home);
+          }
+        } catch (error) {
+          failures.set(one.guest.id, reasonOf(error));
+        }
+      }
+      return users.some(({ guest }) => failures.has(guest.id))
+        ? { warning: "not all are mounted" }
+        : "mounted";
+    },
+  };
+  return users.length > 0 ? [step] : [];
+}
+
+/** Makes the clone unless it exists. */
+export async function mountClone(
+  cluster: Cluster,
+  node: PveNode,
+  clone: MirrorName,
+  way: "keep" | "mount" | "show",
+) {
+  let store = await readStore(cluster, node);
+  if (!store.find(clone)) {
+    const { use: _, ...version } = clone;
+    await store.get(version).derive(clone);
+    store = await readStore(cluster, node);
+  }
+  await mountVolume(node, store.get(clone), way);
+}
+
+/** Proxmox migrates a VM only to a node that its mapping names, so the former node gets an entry too. */
+function addMapping(node: PveNode, use: MirrorUse, former: string): Promise<void> {
+  const id = mappingIdOf(use);
+  const settings = [node.name, former].map(
+    (name) => ["map", `node=${name},path=${livePathOf(use)}`] as const,
+  );
+  return editPveFile(node, CLUSTER_FILES.dirMappings, `add the directory mapping ${id}`, (text = "") =>
+    putSections(text, [{ type: undefined, id, settings }]),
+  );
+}
+
+/** Deletes a clone together with the mappings that lead into it. */
+export async function deleteClone(node: PveNode, clone: MirrorVolume): Promise<void> {
+  await deleteVolume(node, clone);
+  const path = CLUSTER_FILES.dirMappings;
+  if (!(await readPveFile(node, path))?.includes(filesPathOf(clone))) return;
+  await editPveFile(node, path, "remove the directory mappings of a failover", (text = "") =>
+    editSections(text, ({ id, settings }) =>
+      id.startsWith("tailmox-") && settings.some(([, value]) => value.includes(filesPathOf(clone)))
+        ? undefined
+        : {},
+    ),
+  );
+}
+
+/** The guests of a node that use each clone, by the clone's name. */
+export async function readUsers(cluster: Cluster, node: string): Promise<Map<string, GuestSetup[]>> {
+  const [facts, guests] = await Promise.all([readClusterFacts(cluster.here), cluster.guests.list(node)]);
+  const uses = guests.flatMap((guest) => {
+    const clones = sourcesOf(facts, node, guest.settings).flatMap(({ path }) => cloneAt(path)?.clone ?? []);
+    return [...new Set(clones.map(mirrorName))].map((name) => ({ name, guest }));
+  });
+  return new Map(
+    [...Map.groupBy(uses, ({ name }) => name)].map(([name, own]) => [name, own.map(({ guest }) => guest)]),
+  );
+}
+
+/** The live clones that no guest uses, and that no failback would give back to one. */
+export async function findUnused(cluster: Cluster, { node, volumes }: Store): Promise<MirrorVolume[]> {
+  const live = volumes.filter(({ use }) => use === "live");
+  if (live.length === 0) return [];
+  const { members } = await cluster.config();
+  // A guest that is in the middle of its failback is on another node already.
+  const users = await Promise.all([...members.keys()].map((name) => readUsers(cluster, name)));
+  const recorded = (await readAdjustments(node)).flatMap(({ adjustments }) =>
+    adjustments.map(({ was = "" }) => was),
+  );
+  return live.filter(
+    (clone) =>
+      !users.some((one) => one.has(mirrorName(clone))) &&
+      !recorded.some((was) => was.includes(filesPathOf(clone))),
+  );
+}
+
+/** Whether a clone has changes that its origin has not got. */
+export async function hasOwnChanges(node: PveNode, clone: MirrorVolume): Promise<boolean> {
+  await mountVolume(node, clone, "mount");
+  const [base, now] = await Promise.all([readBase(node, clone), listTree(filesOf(node, clone))]);
+  return changedSince(base.entries, now.entries).length > 0;
+}
+
+/** The unused clones of a mirror that have nothing of their own. Any other one is saved data, which only the owner deletes. */
+export async function findReturned(cluster: Cluster, store: Store, id: string): Promise<MirrorVolume[]> {
+  const returned: MirrorVolume[] = [];
+  for (const clone of (await findUnused(cluster, store)).filter((one) => one.id === id))
+    if (!(await hasOwnChanges(store.node, clone))) returned.push(clone);
+  return returned;
+}
+
+/** Gives the stopped guest of a test failover clones of its own. Returns the keys that it has got. */
+export async function attachTestClones(cluster: Cluster, placed: Placed, guest: GuestId): Promise<string[]> {
+  const uses = mirrorsOf(placed).filter(({ source }) => source.volume);
+  if (uses.length === 0) return [];
+  const node = await cluster.node(placed.node);
+  const cloneOf = ({ id, version }: MirrorUse) =>
+    ({ id, version, use: `${Number(guest.id)}-rehearsal` }) as const;
+  for (const use of uses) await mountClone(cluster, node, cloneOf(use), "mount");
+  const changes = uses.map((use) => ({
+    key: use.source.key,
+    value: redirected(use, filesPathOf(cloneOf(use)) + use.rest),
+  }));
+  await changeSettings(node, guest, `give guest ${guest.id} its directories`, () => changes);
+  return changes.map(({ key }) => key);
+}
+
+/** The clones of tests whose guest no longer exists. */
+export async function findTestClones(
+  cluster: Cluster,
+  { volumes }: Store,
+  ended?: string,
+): Promise<MirrorVolume[]> {
+  const { homes } = await cluster.config();
+  return volumes.filter(({ use }) => {
+    const guest = use?.match(/^\d+/)?.[0];
+    return guest !== undefined && (guest === ended || !homes.has(guest));
+  });
+}
+
+export async function deleteTestClones(cluster: Cluster, name: string, guest: string): Promise<void> {
+  const store = await readStore(cluster, await cluster.node(name));
+  for (const clone of await findTestClones(cluster, store, guest)) await deleteVolume(store.node, clone);
+}

@@ -1,0 +1,197 @@
+/**
+ * Brings the files of a live clone back to the directory of which it is a copy.
+ *
+ * Directories are the unit, because the files in one belong together: a database is ruined by a write-ahead log from
+ * another history. Each directory that is sent becomes exactly what the clone has, and whatever that replaces or deletes
+ * moves into SET_ASIDE. In the end, only those files stay there that the clone has never had.
+ */
+
+import type { Cluster } from "../cluster/cluster.ts";
+import { readClusterFacts } from "../cluster/guests/cluster-facts.ts";
+import { UserError } from "../errors.ts";
+import { counted, size, timeStamp } from "../format.ts";
+import { clock } from "../host/clock.ts";
+import { interrupted, stopAsked } from "../host/interrupt.ts";
+import { sourcesOf } from "../placement/directories.ts";
+import type { GuestSetup } from "../pve/guests/guest.ts";
+import type { PveNode } from "../pve/nodes.ts";
+import type { SettingChange } from "../state/records/adjustments.ts";
+import { withAdmission } from "../storage/admission/admission.ts";
+import { readFileSystem } from "../storage/file-system.ts";
+import { mountVolume } from "../storage/mirrors/volumes.ts";
+import { cloneAt, type MirrorName, mirrorName } from "../storage-tools/mirror-names.ts";
+import { copyTree, deleteSetAside, listTree, SET_ASIDE } from "../storage-tools/rsync/directories.ts";
+import {
+  bytesOf,
+  changedSince,
+  directoriesWith,
+  type Entries,
+  filesIn,
+  isCopy,
+  missingIn,
+} from "../storage-tools/rsync/listing.ts";
+import { filesOf, forgetBase, isUnmounted, readBase, readStore, writeBase } from "./store.ts";
+
+/** A clone, and the directory on another node to which its files return. */
+export interface Return {
+  readonly clone: MirrorName;
+  readonly path: string;
+}
+
+/** What has to return so that a guest finds its files once `changes` have restored its settings on `target`. */
+export async function findReturns(
+  cluster: Cluster,
+  guest: GuestSetup,
+  target: string,
+  changes: readonly SettingChange[],
+): Promise<Return[]> {
+  const facts = await readClusterFacts(cluster.here);
+  const restored = new Map(
+    changes.flatMap(({ key, section, value }) => (value && !section ? [[key, value]] : [])),
+  );
+  const originals = sourcesOf(facts, target, restored);
+  const returns = sourcesOf(facts, guest.home, guest.settings).flatMap(({ key, path, line }): Return | [] => {
+    const inside = cloneAt(path);
+    // The lines of one key are told apart by their mount point in the guest.
+    const original = originals.find(
+      (one) =>
+        one.key === key && (!key.startsWith("lxc.") || one.line.split(/ +/)[1] === line.split(/ +/)[1]),
+    );
+    if (!inside || !original || original.path === path) return [];
+    if (original.path.endsWith(inside.rest))
+      return { clone: inside.clone, path: original.path.slice(0, original.path.length - inside.rest.length) };
+    throw refusal(
+      `${path} is not a copy of ${original.path}`,
+      "copy its files there by hand, and correct the guest's setting",
+    );
+  });
+  return [...new Map(returns.map((one) => [mirrorName(one.clone), one])).values()];
+}
+
+function refusal(likely: string, fix: string): UserError {
+  return new UserError("E_MOVE", "a directory cannot be brought back", { likely, fix });
+}
+
+/** One return, from its plan to its end. */
+export class Returning {
+  /** The directories that this run has made in SET_ASIDE. */
+  private readonly setAside: string[] = [];
+  /** The states of the clone of which the directory may have got files. */
+  private readonly known: Entries[] = [];
+
+  constructor(
+    private readonly cluster: Cluster,
+    readonly what: Return,
+    private readonly from: PveNode,
+    private readonly to: PveNode,
+    /** Guests that have stayed on `to` use the directory too. */
+    private readonly isInUse: boolean,
+  ) {}
+
+  /** Says what would be sent now. It only reads. Throws E_MOVE or E_DIRECTORY. */
+  async compare() {
+    const { from, to, what } = this;
+    const [base, now, home] = await Promise.all([
+      readBase(from, what.clone),
+      listTree(filesOf(from, what.clone)),
+      listTree({ host: to, path: what.path }),
+    ]);
+    const { origin } = base;
+    const isOrigin = origin?.node === to.name && origin.path === what.path;
+    if (isOrigin && isUnmounted(origin.mount, home.mount))
+      throw refusal(
+        `nothing is mounted on ${origin.mount} on ${to.name}`,
+        "mount the disk there, and run the same command again",
+      );
+    const files = filesIn(base.entries);
+    const isReplaced =
+      !origin?.isReturned && files.filter(([path]) => !home.entries.has(path)).length > files.length / 2;
+    const isNew = !isOrigin || isReplaced;
+    const missing = missingIn(home.entries, now.entries);
+    // The guests must find the files as they have left them, unless that would undo the work of others.
+    const keepsOthers = !isNew && (this.isInUse || origin.isReturned === true);
+    const differing = [
+      ...changedSince(isNew ? new Map() : base.entries, now.entries),
+      ...(keepsOthers ? [] : missing),
+    ];
+    const directories = new Set(
+      directoriesWith(differing).filter((path) => path.split("/")[0] !== SET_ASIDE),
+    );
+    const bytes = bytesOf(missing.filter((entry) => directories.has(directoriesWith([entry])[0] ?? "")));
+    const { freeBytes } = (await readFileSystem(to, [], what.path)).space;
+    if (bytes > freeBytes)
+      throw refusal(
+        `${what.path} on ${to.name} lacks ${size(bytes - freeBytes)} for its new files`,
+        "make room there, and run the same command again",
+      );
+    return { base, now, mount: home.mount, isNew, directories: [...directories], bytes };
+  }
+
+  /** Sends the changes so far. The guests may be running. */
+  async send(limitMbit: number | undefined, onProgress: (message: string) => void) {
+    const { cluster, from, to, what } = this;
+    await mountVolume(from, (await readStore(cluster, from)).get(what.clone), "keep");
+    const state = await this.compare();
+    const { base, now, isNew, directories, bytes } = state;
+    // Otherwise a run that continues this one would find most files at home, and not send the rest.
+    if (isNew && base.origin) await forgetBase(from, what.clone);
+    this.known.push(base.entries, now.entries);
+    if (directories.length === 0) return state;
+    const setAside = `${timeStamp(clock.now())}-${this.setAside.length + 1}`;
+    this.setAside.push(setAside);
+    let sentBytes = 0;
+    const request = {
+      from,
+      to,
+      guest: "directory",
+      volume: what.clone.id,
+      leftBytes: bytes,
+      ownMbit: limitMbit,
+    };
+    const isComplete = await withAdmission({ ...request, kind: "command" }, (grant) =>
+      copyTree({
+        ...{ from: filesOf(from, what.clone), to: { host: to, path: what.path }, directories, setAside },
+        pace: (stream, onBytes) =>
+          grant.pace(stream, (count) => {
+            sentBytes += count;
+            onProgress(`${what.path}: sent ${size(sentBytes)} of about ${size(bytes)}`);
+            onBytes(count);
+          }),
+        mustStop: async () => stopAsked(),
+      }),
+    );
+    if (!isComplete) throw interrupted("between");
+    return state;
+  }
+
+  /** Sends the rest once no guest uses the clone. Returns a sentence about the files that stay set aside, if there are any. */
+  async finish(
+    limitMbit: number | undefined,
+    onProgress: (message: string) => void,
+  ): Promise<string | undefined> {
+    const { from, to, what } = this;
+    const { now, mount } = await this.send(limitMbit, onProgress);
+    if ((await listTree(filesOf(from, what.clone))).digest !== now.digest)
+      throw refusal(
+        `a program on ${from.name} is writing to ${filesOf(from, what.clone).path}`,
+        "end it, and run the same command again",
+      );
+    await writeBase(from, what.clone, { node: to.name, path: what.path, mount, isReturned: true });
+    const home = { host: to, path: what.path };
+    const present = this.setAside.length > 0 ? await to.list(`${what.path}/${SET_ASIDE}`) : [];
+    let count = 0;
+    for (const name of this.setAside.splice(0).filter((one) => present.includes(one))) {
+      const { entries } = await listTree({ host: to, path: `${what.path}/${SET_ASIDE}/${name}` });
+      const files = filesIn(entries);
+      const known = files.filter(([path, entry]) => this.known.some((one) => isCopy(entry, one.get(path))));
+      await deleteSetAside(
+        home,
+        name,
+        known.map(([path]) => path),
+      );
+      count += files.length - known.length;
+    }
+    if (count === 0) return undefined;
+    return `${counted(count, "file")} that only ${to.name} had ${count === 1 ? "is" : "are"} set aside in ${what.path}/${SET_ASIDE}`;
+  }
+}

@@ -1,0 +1,57 @@
+/** Gives a guest the mirrors of the directories that it would otherwise start without. */
+
+import { listed, longTime } from "../../format.ts";
+import { unix } from "../../host/unix-text.ts";
+import { needOf } from "../../pve/traits/config-keys.ts";
+import { type Adjustment, dataTimeOf, type Source } from "../assessment.ts";
+import { BEHIND_MS, findMirror, type MirrorUse, redirected, sourcesOf } from "../directories.ts";
+import { isLeftOutByChoice } from "../left-out.ts";
+import type { Context } from "./context.ts";
+
+/** Call this after all other checks, because it replaces their adjustments. */
+export function useMirrors(context: Context, source: Source): void {
+  const { cluster, guest, node, adjustments, settings } = context;
+  if (context.isPlanned || !node.mirrors?.length) return;
+  const route = { node: context.origin, target: node.name };
+  for (const [key, sources] of Map.groupBy(sourcesOf(cluster, route.node, settings), ({ key }) => key)) {
+    const omission = adjustments.get(key);
+    const cannotShare = needOf(key) === "virtiofs" && node.hardware?.features.has("virtiofsd") === false;
+    if (omission?.kind !== "data" || cannotShare) continue;
+    const kept = omission.value?.split("\n") ?? [];
+    const uses = sources
+      .filter(({ line, id }) => !kept.includes(line) && !isLeftOutByChoice(cluster, guest, id))
+      .flatMap((one) => findMirror(cluster, route, node.mirrors ?? [], one) ?? []);
+    if (uses.length === 0) continue;
+    const lines = (settings.get(key) ?? "").split("\n");
+    adjustments.set(key, withMirrors(omission, lines, uses, dataTimeOf(source) ?? 0));
+  }
+}
+
+function withMirrors(
+  omission: Adjustment,
+  lines: readonly string[],
+  uses: MirrorUse[],
+  disksMs: number,
+): Adjustment {
+  const kept = omission.value?.split("\n") ?? [];
+  const useOf = (line: string) => uses.find(({ source }) => source.line === line);
+  const value = lines
+    .flatMap((line) => {
+      const use = useOf(line);
+      return use ? redirected(use) : kept.includes(line) ? line : [];
+    })
+    .join("\n");
+  const paths = listed(uses.map(({ source }) => source.path));
+  const changed = { ...omission, value, mirrors: uses };
+  const behindMs = disksMs - Math.min(...uses.map(({ timeMs }) => timeMs));
+  if (behindMs > BEHIND_MS) {
+    const why = `the mirror of ${paths} is ${longTime(behindMs)} older than the guest's disks`;
+    const summary = { without: `the latest files in ${paths}` };
+    return { ...changed, code: "not-synced", summary, why, fix: "tailmox doctor says why it is not updated" };
+  }
+  const lacking = lines.filter((line) => !kept.includes(line) && !useOf(line));
+  if (lacking.length > 0)
+    return { ...changed, summary: { without: lacking.map((line) => line.split(unix(/\s/))[0]).join(", ") } };
+  const why = "a failback brings its changes home";
+  return { ...changed, code: undefined, kind: "directory", summary: { with: `the mirror of ${paths}` }, why };
+}

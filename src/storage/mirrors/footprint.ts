@@ -1,0 +1,57 @@
+/** The mirrors of directories in a node's pools, and how the owner frees them. */
+
+import type { Cluster } from "../../cluster/cluster.ts";
+import { readClusterFacts } from "../../cluster/guests/cluster-facts.ts";
+import { quote } from "../../host/ssh.ts";
+import type { PveNode } from "../../pve/nodes.ts";
+import type { Mirror } from "../../state/records/mirrors.ts";
+import { filesPathOf, mirrorName } from "../../storage-tools/mirror-names.ts";
+import { advice, summed } from "../advice.ts";
+import { driver } from "../disks.ts";
+import type { FootprintAdvice, FootprintItem } from "../footprint.ts";
+import type { MirrorVolume } from "./volumes.ts";
+
+export async function mirrorFootprint(cluster: Cluster, node: PveNode): Promise<FootprintItem[]> {
+  const { storages, mirrors } = await readClusterFacts(cluster.here);
+  const volumes = (await driver.mirrorPools(node, storages)).flatMap((pool) => pool.volumes);
+  const parts = volumes.map((volume) => {
+    const mirror = mirrors.find(({ id, target }) => id === volume.id && target === node.name);
+    const bytes = volume.version ? 0 : (mirror?.found?.bytes ?? 0);
+    return {
+      advice: adviceFor(volume, mirror),
+      name: `${volume.pool}/${mirrorName(volume)}`,
+      bytes,
+      isHeld: false,
+    };
+  });
+  return summed(parts);
+}
+
+function adviceFor(volume: MirrorVolume, mirror: Mirror | undefined): FootprintAdvice {
+  const directory = mirror ? `${mirror.path} of ${mirror.node}` : "a directory that is not on record";
+  if (volume.use === "live") {
+    const path = filesPathOf(volume);
+    const what = `the files of ${directory} as guests have used them after a failover, in ${path}`;
+    return advice(
+      "saved",
+      what,
+      "delete them permanently, once no guest uses them",
+      `tailmox replicate --remove ${path}`,
+    );
+  }
+  if (!mirror)
+    return advice("former-replica", `the mirror of ${directory}`, "delete it permanently", volume.removal);
+  return volume.use === "view"
+    ? advice(
+        "mount",
+        `a mounted point of ${directory}`,
+        "unmount it",
+        `tailmox restore ${quote(mirror.path)} --unmount`,
+      )
+    : advice(
+        "replica",
+        `the mirror of ${directory}, with its points`,
+        "delete it",
+        `tailmox replicate --remove ${quote(mirror.path)}`,
+      );
+}
