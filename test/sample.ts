@@ -8,12 +8,14 @@ import { seededRandom } from "../src/links/forecast/random.ts";
  * the ZFS kernel. The figures only decide what fits into a run. An unlisted scenario counts as 300, any other file as 60.
  */
 const SECONDS: Readonly<Record<string, number>> = {
+  "acceptance/directories": 900,
   "acceptance/nightly-backups": 710,
   "acceptance/thin": 1_820,
   "acceptance/three-hosts": 360,
   "acceptance/update": 680,
   "acceptance/whole-machine": 420,
   "acceptance/zfs": 1_560,
+  "cluster/directories": 15,
   "cluster/guest-network/forward-policy": 30,
   "cluster/guest-network/host-settings": 20,
   "cluster/guest-network/isolation": 20,
@@ -132,7 +134,7 @@ const SECONDS_PER_SLICE = 150;
 /** A plain `npm test` follows only the first user's path in the lab. */
 export const FIRST_PATH = "test/scenarios/up.test.ts";
 /** The lab tests that gate every change. The recordings say whether the mock can be trusted. */
-const GATE = [FIRST_PATH, "test/smoke/", "test/mock/recordings.test.ts"];
+const GATE = [FIRST_PATH, "test/smoke/", "test/mock/recordings.test.ts", "test/cluster/directories.test.ts"];
 
 export function isInGate(file: string): boolean {
   return GATE.some((name) => file.startsWith(name));

@@ -8,8 +8,6 @@ interface End {
   readonly access: StreamAccess;
   readonly argv: Argv;
   readonly signal?: AbortSignal | undefined;
-  /** An exit status that counts as success too. */
-  readonly tolerated?: number;
   /** Makes the error for a program that is not `zfs`. */
   readonly failure?: (result: Awaited<StreamingProcess["ended"]>) => Error;
 }
@@ -78,10 +76,9 @@ export async function converse(
   }
 }
 
-async function assertSucceeded(end: End, child: StreamingProcess): Promise<void> {
-  const [{ host, argv, failure, tolerated }, result] = [end, await child.ended];
-  if (result.exitCode !== 0 && result.exitCode !== tolerated)
-    throw failure?.(result) ?? storageFailure(host.name, argv, result);
+async function assertSucceeded({ host, argv, failure }: End, child: StreamingProcess): Promise<void> {
+  const result = await child.ended;
+  if (result.exitCode !== 0) throw failure?.(result) ?? storageFailure(host.name, argv, result);
 }
 
 /**

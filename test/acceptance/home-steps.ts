@@ -80,22 +80,9 @@ export async function setUp(hosts: DefaultHosts): Promise<void> {
   expect(asked.length).toBeLessThanOrEqual(14);
   expect(await hosts.lab.sh("hooks", "cat /root/told")).toContain("Test of the tailmox monitor on pve2");
   expect(await pid()).toBe(before);
+  await expectProtected(hosts, 4);
   await expectData(hosts, "first", "before");
   await expectData(hosts, "second", "music", [MUSIC], 100);
-}
-
-export async function leaveOutBindMount(hosts: DefaultHosts): Promise<void> {
-  const status = await show(hosts, "first", "tailmox status || true");
-  expect(status).toContain("3 of 4 guests are protected");
-  expect(status).toContain("/srv/media");
-
-  await show(
-    hosts,
-    "first",
-    /tailmox replicate --leave-out [\d ]+/.exec(status)?.[0].concat(" --yes") ?? "false",
-  );
-
-  await expectProtected(hosts, 4);
 }
 
 export async function changeGuests(hosts: DefaultHosts): Promise<void> {
@@ -229,6 +216,9 @@ export async function failOver(hosts: DefaultHosts): Promise<void> {
 
   await expectData(hosts, "second", "synced");
   expect(await sh(hosts, "second", `pct config ${MEDIA}`)).not.toMatch(/\/srv\/media|only-at-home/);
+  expect(await sh(hosts, "second", `inside ${MEDIA} 'cat /media/film; stat -c %u /media/film'`)).toBe(
+    "film\n1000\n",
+  );
   expect(await sh(hosts, "second", `cat /proc/$(lxc-info -Hp ${MEDIA})/uid_map`)).toMatch(/ 1000 +1000 +1\n/);
   await write(hosts, "second", "away");
 }

@@ -12,10 +12,6 @@ tell("a home with a UEFI VM and three containers on LVM-thin", {
       "`setup` joins two hosts named pve, replicates every guest, tests a failover and sends a message",
       owner.setUp,
     ],
-    [
-      "a container with a bind mount is protected only after `replicate --leave-out`",
-      owner.leaveOutBindMount,
-    ],
     ["replicas follow a snapshot, a rollback, a larger disk, a new disk and a backup", owner.changeGuests],
     ["a lock without a task stops no sync, and the advice of `doctor` removes it", owner.syncUnderStaleLock],
     [

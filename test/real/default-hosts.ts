@@ -32,8 +32,12 @@ export const HOSTS = ["first", "second"] as const;
 export type HostName = (typeof HOSTS)[number];
 
 /** What the installer has made of a host's disk. */
-export type Installed = "lvm" | "zfs";
-const DISKS = { lvm: { lvm: true }, zfs: { zfs: true, realZvols: true } } as const;
+export type Installed = "lvm" | "zfs" | "both";
+const DISKS = {
+  lvm: { lvm: true },
+  zfs: { zfs: true, realZvols: true },
+  both: { lvm: true, zfs: true, realZvols: true },
+} as const;
 
 export interface DefaultHosts {
   readonly lab: Fixture;

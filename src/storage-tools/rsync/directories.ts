@@ -92,13 +92,10 @@ const PARTIAL = ".tailmox-partial";
 
 /** docs/dev/facts/hosts.md#directories-of-guests has the reasons. */
 const OPTIONS = [
-  ...["-lptgoDHAXS", "--numeric-ids", "--modify-window=-1", "--timeout=1200"],
+  ...["-lptgoDHAXS", "--numeric-ids", "--modify-window=-1", "--ignore-errors", "--timeout=1200"],
   ...["--compress", "--compress-choice=zstd", "--compress-level=1"],
   ...[`--partial-dir=${PARTIAL}`, `--filter=R ${PARTIAL}/`],
 ];
-
-/** rsync's status if files have vanished since it listed them. The caller's next listing shows that too. */
-const VANISHED = 24;
 
 /** Returns false if `mustStop` has ended it. What has arrived is on the disk. Throws as `listTree` does. */
 export async function copyTree(copy: TreeCopy): Promise<boolean> {
@@ -125,11 +122,10 @@ export async function copyTree(copy: TreeCopy): Promise<boolean> {
     try {
       return await watchTransfer(watch, (signal, onLife) => {
         const ends = [
-          { ...endOn(from, writer, "send", sendScript, ...options), signal, tolerated: VANISHED },
+          { ...endOn(from, writer, "send", sendScript, ...options), signal },
           {
             ...endOn(to, writer, "receive", ...(basis === undefined ? [] : [basis])),
             signal,
-            tolerated: VANISHED,
           },
         ] as const;
         return converse(ends, (stream) => copy.pace(stream, onLife), onLife);

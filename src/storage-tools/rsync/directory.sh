@@ -25,8 +25,19 @@ confine() {
 # The first record has the mount point of the file system, and the second the mount points below the directory.
 print_listing() {
   printf '%s\0%s\0' "$mounted_on" "$below"
-  # A file that vanishes meanwhile is no error.
-  find . -ignore_readdir_race -printf '%y %s %T@ %C@ %i %P\0'
+  LC_ALL=C find . -printf '%y %s %T@ %C@ %i %P\0' 2>/tmp/errors && return
+  # What vanishes meanwhile is no error. -ignore_readdir_race would allow that only for files.
+  [ $? = 1 ] && [ -s /tmp/errors ] && ! grep -v 'No such file or directory$' /tmp/errors >&2
+}
+
+# Runs one end of rsync. Files that vanish give both ends the status 24, or 23 at some stages, so only the messages tell
+# that from a failure. The caller's next listing shows what has gone.
+despite_vanished() {
+  local status=0 harmless='^(file|directory) has vanished|^rsync: \[sender\].*No such file or directory \(2\)$|^WARNING: '
+  LC_ALL=C "$@" 2>/tmp/errors || status=$?
+  [ $status != 0 ] || return 0
+  if grep -Ev "$harmless|^rsync (warning|error): .*\(code 2[34]\)" /tmp/errors >&2; then exit 1; fi
+  [ $status = 23 ] || [ $status = 24 ]
 }
 
 [ -d "$directory" ] || { echo "$directory is not a directory" >&2; exit 66; }
@@ -57,7 +68,7 @@ send)
   # Takes send-archive.sh and rsync's options.
   script=$1
   shift
-  exec sh -c "$script" tailmox ./ "$@"
+  despite_vanished sh -c "$script" tailmox ./ "$@"
   ;;
 receive)
   # May take a directory with files that need not be sent.
@@ -69,7 +80,7 @@ receive)
   # The sender's destination is the word "archive".
   server=${server#rsync }
   # shellcheck disable=SC2086 # The words are rsync's own options.
-  rsync ${server% archive} ./
+  despite_vanished rsync ${server% archive} ./
   sync -f .
   ;;
 link)
