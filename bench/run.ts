@@ -24,6 +24,7 @@ const BENCHES: Readonly<Record<string, () => Promise<() => Promise<unknown>>>> =
   restore: async () => (await import("./restore.ts")).benchRestore,
   idle: async () => (await import("./idle/idle.ts")).benchIdle.bind(undefined, "zfs"),
   "idle-thin": async () => (await import("./idle/idle.ts")).benchIdle.bind(undefined, "thin"),
+  directories: async () => (await import("./directories.ts")).benchDirectories,
   "many-guests": async () => (await import("./many-guests.ts")).benchManyGuests,
   "guest-network": async () => (await import("./guest-network.ts")).benchGuestNetwork,
 };
@@ -34,8 +35,8 @@ if (unknown.length > 0) {
   console.error(`No bench called ${unknown.join(", ")}.  Names: ${Object.keys(BENCHES).join(", ")}`);
   process.exit(2);
 }
-// These two need no lab, and a running lab has been set up.
-if (!["many-guests", "thin-speed"].includes(asked.join()) && !process.env.TAILMOX_BENCH_LAB)
+// These need no lab, and a running lab has been set up.
+if (!["directories", "many-guests", "thin-speed"].includes(asked.join()) && !process.env.TAILMOX_BENCH_LAB)
   await ensureSetup(progressOnStderr(), [{ release: "pve8" }, { release: "pve9" }]);
 for (const [name, load] of Object.entries(BENCHES)) {
   if (asked.length > 0 && !asked.includes(name)) continue;

@@ -6,6 +6,7 @@ import restore from "../../docs/guide/restore.md" with { type: "text" };
 import uninstall from "../../docs/guide/uninstall.md" with { type: "text" };
 import backups from "../../docs/howto/backups.md" with { type: "text" };
 import cluster from "../../docs/howto/cluster.md" with { type: "text" };
+import directories from "../../docs/howto/directories.md" with { type: "text" };
 import guestNetwork from "../../docs/howto/guest-network.md" with { type: "text" };
 import install from "../../docs/howto/install.md" with { type: "text" };
 import links from "../../docs/howto/links.md" with { type: "text" };
@@ -58,6 +59,7 @@ export const GROUPS: Readonly<Record<string, Pages>> = {
     "restore-points": restorePoints,
     space,
     backups,
+    directories,
     protection,
     "guest-network": guestNetwork,
     monitoring,
