@@ -93,8 +93,8 @@ async function expectMetadata(hosts: DefaultHosts, host: HostName): Promise<void
 
 async function expectProtected(hosts: DefaultHosts): Promise<void> {
   const isSaid = async () =>
-    (await show(hosts, "first", "tailmox status || true")).includes("All 2 guests are protected");
-  expect(await waitFor(240_000, 10_000, isSaid)).toBe(true);
+    (await show(hosts, "first", "tailmox status || true")).includes("Both guests are protected");
+  expect(await waitFor(120_000, 10_000, isSaid)).toBe(true);
 }
 
 async function setUp(hosts: DefaultHosts): Promise<void> {
