@@ -11,6 +11,7 @@ import {
   volumesOf,
 } from "../../src/pve/guests/config.ts";
 import type { Database } from "./database.ts";
+import { mappedPath } from "./guest-directories.ts";
 import { HARDWARE } from "./programs/node-facts.ts";
 import { assertContent, assertEnabledOn, directoryOf, isShared, sectionOf } from "./storage-config.ts";
 import { assertActive } from "./storage-status.ts";
@@ -48,7 +49,7 @@ export function isoPathOf(node: SimNode, { storageId = "", volid }: GuestVolume)
   return section && name && !isShared(section) ? `${directoryOf(section)}/template/iso/${name}` : undefined;
 }
 
-/** Checks all but the existence of the volumes. A missing USB device does not stop a VM, and mappings are not simulated. */
+/** Checks all but the existence of the volumes. A missing USB device does not stop a VM, and only the mappings of tailmox are checked. */
 export function assertStartable(node: SimNode, id: string, text?: string): void {
   const { config, isContainer } = configIn(node.db, id, text);
   const settings = nextSettings(config);
@@ -67,10 +68,17 @@ export function assertStartable(node: SimNode, id: string, text?: string): void 
     for (const one of /^hostpci\d/.test(key) && host ? host.split(";") : [])
       if (!node.read(HARDWARE)?.includes(`pci ${pciAddress(one)} `))
         refuse(`no PCI device found for '${one}'`);
+    const mapping = key.startsWith("virtiofs") ? propertiesOf(value, "dirid").get("dirid") : undefined;
+    if (mapping?.startsWith("tailmox-") && !node.has(mappedPath(node, mapping) ?? "/nowhere"))
+      refuse(`the directory of the mapping ${mapping} does not exist`);
     if (rom && !node.has(`/usr/share/kvm/${rom}`)) refuse(`start failed: failed to find romfile "${rom}"`);
   }
   for (const [source = "", , , options = ""] of wordsOf(settings.get("lxc.mount.entry")))
-    if (source.startsWith("/") && !options.split(",").includes("optional") && !node.has(source))
+    if (
+      source.startsWith("/") &&
+      !options.split(",").includes("optional") &&
+      !node.has(source.replaceAll("\\040", " "))
+    )
       refuse(`startup for container '${id}' failed: Failed to mount "${source}"`);
   for (const key of ["lxc.hook.pre-start", "lxc.hook.pre-mount", "lxc.hook.mount", "lxc.hook.autodev"])
     for (const words of wordsOf(settings.get(key)))

@@ -12,7 +12,8 @@ export interface LargeFile {
 }
 
 /** What /etc/fstab mounts on the directory of the archives. */
-export const mountedVolumeOf = (node: SimNode) => /^\/dev\/(\S+) /m.exec(node.read("/etc/fstab") ?? "")?.[1];
+export const mountedVolumeOf = (node: SimNode) =>
+  new RegExp(`^/dev/(\\S+) ${COPIES_PATH} `, "m").exec(node.read("/etc/fstab") ?? "")?.[1];
 
 interface FileSystem {
   readonly type: string;

@@ -1,6 +1,7 @@
 import { dirname } from "node:path/posix";
 import { DATABASE } from "../../src/host/pve-database.ts";
 import { Database, guestList, isInPve, MASTER_CONF } from "./database.ts";
+import { Trees } from "./trees.ts";
 import type { PoolRecord, Space, ThinPool, Volume } from "./volumes.ts";
 import type { World } from "./world.ts";
 
@@ -107,6 +108,8 @@ export class SimNode {
   private readonly clockError = () => this.clockErrorMs;
   /** The files outside /etc/pve. */
   readonly files = new Map<string, string>();
+  /** The directories of guests and their mirrors, which are not in `files`. */
+  readonly trees = new Trees(this);
   db = new Database();
   /** What is left of `db` after a power failure. */
   durable = Object.assign(new Database(), { version: 0 });
@@ -282,7 +285,7 @@ export class SimNode {
     if (path === "/etc/pve/.vmlist") return this.db.derive(path, () => guestList(this.db));
     if (path === "/proc/stat") return `btime ${Math.floor((this.bootedMs + this.clockErrorMs) / 1000)}\n`;
     if (path === "/proc/uptime") return `${(this.world.clock.trueNow() - this.bootedMs) / 1000} 0\n`;
-    return (isInPve(path) ? this.db.files : this.files).get(path);
+    return isInPve(path) ? this.db.files.get(path) : (this.files.get(path) ?? this.trees.read(path));
   }
 
   /** Undefined deletes the file. Throws `Exit` in /etc/pve without quorum. */
@@ -296,7 +299,7 @@ export class SimNode {
     if (isInPve(path)) {
       this.touchDatabase(path);
       for (const listener of this.world.onWrite) listener(this, path, text);
-    }
+    } else if (this.trees.write(path, text)) return;
     const { files } = isInPve(path) ? this.db : this;
     if (text === undefined) files.delete(path);
     else files.set(path, text);
@@ -318,6 +321,7 @@ export class SimNode {
 
   /** Whether a file or a directory exists. */
   has(path: string): boolean {
+    if (this.trees.inodeAt(path)) return true;
     return this.read(path) !== undefined || this.find(path.replace(/\/$/, "")).length > 0;
   }
 
@@ -339,6 +343,7 @@ export class SimNode {
     const names = [...this.find(directory), ...made].map(
       (path) => path.slice(directory.length + 1).split("/")[0] ?? "",
     );
+    names.push(...this.trees.list(directory));
     if (directory === "/sys/class/net") names.push(...this.ports.map(({ name }) => name));
     return [...new Set([...names, ...(directory === "/etc/pve" ? [".members", ".vmlist"] : [])])].sort();
   }
@@ -363,6 +368,7 @@ export class SimNode {
     for (const collection of [this.processes, this.units, this.running, this.memory]) collection.clear();
     const devices = this.find("/sys/class/net").filter((path) => path.includes("tmx"));
     for (const path of [...this.find("/run"), ...devices]) this.files.delete(path);
+    this.trees.losePower();
     this.db = this.durable.clone();
     this.ring = [this];
     this.expectedVotes = undefined;

@@ -150,6 +150,7 @@ export function snapshotLv(node: SimNode, from: string, to: string, state: Parti
 
 export function isOpen(node: SimNode, volume: Lv): boolean {
   for (const disks of node.running.values()) if (disks.includes(volume)) return true;
+  if (node.trees.mountOf(volume)) return true;
   return volume.lv.users.size > 0 && [...volume.lv.users].some(({ isAlive }) => isAlive);
 }
 

@@ -24,6 +24,7 @@ import { meters, readMeters } from "./meter.ts";
 import { AUTHKEY } from "./node.ts";
 import { processFile } from "./processes.ts";
 import { ARCHIVE_ENDS } from "./programs/archive-copies.ts";
+import { DIRECTORY_ENDS } from "./programs/directory-copies.ts";
 import { replaceProgram } from "./programs/systemd.ts";
 import { thinStream } from "./programs/thin-streams.ts";
 import { receiveStream, sendStream } from "./programs/zfs-streams.ts";
@@ -58,6 +59,8 @@ SCRIPT_NAMES.set(MEASURE_FREED[2], "freed.pl")
 function normalize(argv: readonly string[]): readonly string[] {
   const [path = "", flag = "", text = "", ...rest] = argv;
   const program = basename(path);
+  const confined = program === "unshare" && SCRIPT_NAMES.get(argv[5] ?? "");
+  if (confined) return [confined, ...argv.slice(7).map((arg) => SCRIPT_NAMES.get(arg) ?? arg)];
   const script = SCRIPT_NAMES.get(text);
   if (script && program === "sh") return [script, ...rest.slice(1)];
   if (script && program === "perl") return [script, ...rest.slice(rest[0] === "--" ? 1 : 0)];
@@ -278,9 +281,11 @@ export function transportOf(
     };
     const [program, ...args] = normalize(argv);
     const line = `${name}: ${[program, ...args].join(" ")}`;
-    record(line);
+    if (program !== "cat" && !(program === "directory.sh" && args[0] === "list")) record(line);
     meter()?.(line, 0);
     intercept(line);
+    if (program === "directory.sh") return thinStream(assertConnected, args, caller, DIRECTORY_ENDS);
+    if (program === "cat") return thinStream(assertConnected, [program, ...args], caller, DIRECTORY_ENDS);
     if (program === "volumes.pl") return thinStream(assertConnected, args, caller);
     if (program === "send-archive.sh")
       return thinStream(assertConnected, ["send", ...args], caller, ARCHIVE_ENDS);

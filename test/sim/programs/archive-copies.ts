@@ -14,6 +14,7 @@ import { lvOn } from "../thin-pools.ts";
 import { fillerOf, hasUplink } from "../uplink.ts";
 import { bytesIn, Exit, type Program, type SimNode, type World } from "../world.ts";
 import { isBackingUp } from "./archive-jobs.ts";
+import { spaceOfTree } from "./directories.ts";
 import type { End } from "./thin-streams.ts";
 
 /*
@@ -144,7 +145,7 @@ export const overrides: Record<string, Program> = {
     const known = ["/var", "/var/tmp", dirname(COPIES_PATH)].includes(path) || node.fileSystems.has(path);
     const isShare = sectionsIn(node.db).some((one) => isShared(one) && directoryOf(one) === path);
     if (!known && !isShare && !node.has(path)) throw new Exit(`df: ${path}: No such file or directory`);
-    const { total, used, type, source } = fileSystemOf(node, `${path}/.`);
+    const { total, used, type, source } = spaceOfTree(node, path) ?? fileSystemOf(node, `${path}/.`);
     return `Avail 1B-blocks Type Filesystem\n${Math.round(total - used)} ${Math.round(total)} ${type} ${source}\n`;
   },
   "mount-archives.sh"({ node, args: [device = "", path, zeroing] }) {

@@ -1,6 +1,7 @@
 import { basename, dirname } from "node:path/posix";
 import { parseArgs } from "node:util";
 import { THIN_JOBS_FILE } from "../../../src/pve/files/job-files.ts";
+import { MIRRORS_STATE } from "../../../src/state/records/mirrors.ts";
 import {
   ATTACHED_PROFILES,
   assertClosed,
@@ -295,7 +296,8 @@ export const programs: Record<string, Program> = {
   lvmconfig: ({ node, args }) =>
     `thin_pool_autoextend_threshold=${thresholdIn(node, args[2] === "--metadataprofile" ? args[3] : undefined)}\n`,
   "list-replicated-lvs.sh": (call) =>
-    new RegExp(`(?:source|target) ${call.node.name}$`, "m").test(call.node.read(THIN_JOBS_FILE) ?? "")
+    new RegExp(`(?:source|target) ${call.node.name}$`, "m").test(call.node.read(THIN_JOBS_FILE) ?? "") ||
+    new RegExp(`"target": ?"${call.node.name}"`).test(call.node.read(MIRRORS_STATE.path) ?? "")
       ? call.exec(["lvs", ...call.args])
       : "",
   lvcreate,

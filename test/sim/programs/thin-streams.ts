@@ -45,6 +45,8 @@ export interface End {
   open(path: string): Lv;
   /** Returns the next line of the input, and throws at its end. */
   read(): Promise<string>;
+  /** Returns an input that has no lines, once it has ended. */
+  readAll(): Promise<string>;
   print(line: string): Promise<void>;
   /** Waits until the reader has taken the chunk. */
   fill(chunk: Uint8Array): Promise<void>;
@@ -151,6 +153,11 @@ class Pipe {
     });
   }
 
+  async all(): Promise<string> {
+    while (!this.isClosed) await this.changed.promise;
+    return this.text;
+  }
+
   async *lines(): AsyncGenerator<Uint8Array, undefined> {
     while (this.text.includes("\n") || !this.isClosed) {
       const line = this.text.slice(0, this.text.indexOf("\n") + 1);
@@ -206,7 +213,8 @@ export function thinStream(
     const program = ends[verb];
     if (!program) throw new Error(`volumes.pl ${verb} is not simulated as a stream`);
     const fill = (chunk: Uint8Array) => assertAlive().then(() => output.fill(chunk));
-    await program({ node, args, open, read, print, fill });
+    const readAll = () => input.all().finally(assertAlive);
+    await program({ node, args, open, read, readAll, print, fill });
     end(0);
   };
   connect()

@@ -1,5 +1,6 @@
 import { dirname } from "node:path/posix";
 import { setting } from "../../../src/pve/files/section-file.ts";
+import { MIRROR_PREFIX } from "../../../src/storage-tools/mirror-names.ts";
 import { bytesOnlyIn, type Stored, shareBlocks, unsharedBytes, writeBlocks } from "../blocks.ts";
 import {
   assertSpace,
@@ -92,7 +93,7 @@ export function destroyVolume(node: SimNode, name: string): void {
     throw new Exit(`cannot destroy '${name}': volume has dependent clones`);
   const held = volume.snapshots.find(({ holds }) => holds.size > 0);
   if (held) throw new Exit(`cannot destroy snapshot ${name}@${held.name}: it's being held.`);
-  if (isOpen) throw new Exit(`cannot destroy '${name}': dataset is busy`);
+  if (isOpen || node.trees.mountOf(volume)) throw new Exit(`cannot destroy '${name}': dataset is busy`);
   noteZfsPeaks(node);
   node.volumes.delete(name);
   destroyDeferred(node);
@@ -312,7 +313,14 @@ const CHANGES: Readonly<Record<string, (node: SimNode, args: readonly string[]) 
   promote,
   create(node, args) {
     assertSpace(node, `create '${args.at(-1)}'`);
-    node.volumes.set(args.at(-1) ?? "", { data: ["empty"], snapshots: [] });
+    const name = args.at(-1) ?? "";
+    const isMirror = name.includes(`/${MIRROR_PREFIX}`);
+    if (isMirror && node.volumes.has(name)) throw new Exit(`cannot create '${name}': dataset already exists`);
+    node.volumes.set(name, {
+      data: ["empty"],
+      snapshots: [],
+      ...(isMirror && { size: Number(args.at(-2)) }),
+    });
   },
   snapshot: (node, paths) => paths.map((path) => takeSnapshot(node, path)),
   hold: (node, args) => setHolds(node, args, true),
