@@ -79,7 +79,7 @@ type ReplicateFlags = Given<typeof replicateFlags>;
 export const replicateCommand = defineCommand({
   name: "replicate",
   summary: "Replicate guests to another node, or list their protection.",
-  args: "[VMID... NODE | DIRECTORY]",
+  args: "[VMID... NODE|DIRECTORY]",
   flags: replicateFlags,
   help: `The initial sync runs in the background, and resumes after a network outage or
 a reboot. A job then keeps the replica up to date. Both nodes need ZFS, or both

@@ -55,7 +55,7 @@ type RestoreFlags = Given<typeof restoreFlags>;
 export const restoreCommand = defineCommand({
   name: "restore",
   summary: "Take a guest back to an earlier point, or undelete it.",
-  args: "[VMID | DIRECTORY] [POINT...]",
+  args: "[VMID|DIRECTORY] [POINT...]",
   flags: restoreFlags,
   help: `A restore point is a snapshot, a replica, saved data, a backup, or the replica
 of a deleted guest. POINT is its name in the list, or a time in this node's time
