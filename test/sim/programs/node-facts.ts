@@ -44,7 +44,8 @@ function guestFile(node: SimNode, name: string): string {
   if (!path.startsWith("/")) return "";
   const text = node.read(path);
   if (text !== undefined) return `executable ${kind === "snippets" ? Bun.hash(text) : "-"} ${name}\n`;
-  return `${node.find(path).length > 0 ? "directory" : "absent"} - ${name}\n`;
+  const isFilled = node.find(path).length > 0 || node.trees.list(path).length > 0;
+  return `${isFilled ? "directory" : node.has(path) ? "empty" : "absent"} - ${name}\n`;
 }
 
 /** sshd takes the first value of a keyword. Only drop-ins without Match blocks are simulated. */
