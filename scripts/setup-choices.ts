@@ -19,6 +19,7 @@ export const SETUP_CHOICES: Readonly<Record<string, Choice>> = {
   "replicate-auto": { value: "on" },
   "replicate-thin": { value: "on" },
   "replicate-rate": { remark: "half of the slowest link, only without traffic shaping" },
+  "replicate-directories": { value: "on" },
   "backup-copies": { value: "on" },
   "transfer-limit.NODE": { remark: "half of an uplink below 100 Mbit/s, from 07:00 to 23:00" },
   "test-failover": { value: "sun 03:00" },

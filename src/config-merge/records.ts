@@ -44,6 +44,7 @@ const INCIDENTAL = new Set([
   "listings",
   "guestPower",
   "hostData",
+  "mirrors",
   "replicas",
   "covered",
   "trouble",

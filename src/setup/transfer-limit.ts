@@ -8,6 +8,7 @@ import {
   AUTO_REPLICATE,
   BACKUP_COPIES,
   NODE_TRANSFER_LIMIT,
+  REPLICATE_DIRECTORIES,
   REPLICATE_RATE,
   TRANSFER_LIMIT,
 } from "../state/settings/keys.ts";
@@ -111,7 +112,7 @@ function describe({ node, uplinkMbit, dayMbit }: Proposal): string {
 
 async function isTransferring({ cluster }: Setup, { settings }: Facts): Promise<boolean> {
   return (
-    [AUTO_REPLICATE, BACKUP_COPIES].some(({ key }) => settings.texts.has(key)) ||
+    [AUTO_REPLICATE, BACKUP_COPIES, REPLICATE_DIRECTORIES].some(({ key }) => settings.texts.has(key)) ||
     (await cluster.config()).jobs.length > 0
   );
 }

@@ -41,12 +41,14 @@ import {
   whoKnows,
 } from "../remove/forget-node.ts";
 import { forgetRights } from "../remove/forget-rights.ts";
+import { mirrorsLostWith } from "../remove/mirrors.ts";
 import { BACKUP_AND_STORAGE_FILES, HA_FILES, JOB_FILES } from "../remove/references.ts";
 import { rememberJobs, reviewProtection } from "../remove/remember-jobs.ts";
 import { type Parting, planStartUnitRemoval } from "../shared-steps.ts";
 import { readRootKey } from "../steps/authorize.ts";
 import { planEndOfCopies } from "./backup-copies.ts";
 import { type Contact, connectAll } from "./facts.ts";
+import { planEndOfMirrors } from "./mirrors.ts";
 import { planQdeviceOfLeave, type QdeviceOfLeave } from "./qdevice.ts";
 import { savedDataWarnings } from "./saved-data.ts";
 import { isStandalone, leaveHere, makeKeys } from "./standalone.ts";
@@ -92,6 +94,7 @@ export async function planLeaving(
       ...(await ownName(here, node, leaving.address)),
       ...thin.steps,
       ...backups.steps,
+      ...(await planEndOfMirrors(here)),
       ...(await planStartUnitRemoval(here)),
       ...((await monitor.check?.(here)) ? [] : [monitor]),
     ],
@@ -121,6 +124,7 @@ export async function planLeaving(
       ...(there?.warnings ?? []),
       ...thin.warnings,
       ...backups.warnings,
+      ...(await mirrorsLostWith(here, node)),
       ...qdevice.notes,
       ...fencingWarnings(usesHa, qdevice.voters),
     ],

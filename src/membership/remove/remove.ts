@@ -38,6 +38,7 @@ import { copiesLostWith } from "./backup-copies.ts";
 import { letHaFinish, takenWithoutDisks, waitingForHa } from "./forget-ha.ts";
 import { namedEntries, readRootKeys, whoKnows } from "./forget-node.ts";
 import { forgetRights } from "./forget-rights.ts";
+import { mirrorsLostWith } from "./mirrors.ts";
 import { planCutOff, planRemoval, type RemovalFacts } from "./plan.ts";
 import { HA_FILES, JOB_FILES, partingResources } from "./references.ts";
 import { assertRemovable, hasReturned, noSuchNode, ownNode, type RemoveRisk } from "./refusals.ts";
@@ -108,6 +109,7 @@ export async function removeFromCluster(
       .filter(({ cause, savedDisks }) => cause === "deleted" && savedDisks.some((one) => one.node === node))
       .map(({ guest }) => `The deleted guest ${guest} can no longer be restored from its disks on ${node}.`),
     ...(await copiesLostWith(here, node)),
+    ...(await mirrorsLostWith(here, node)),
     ...formatAway(listed ? staying.filter(({ away }) => away?.catchesUp) : []),
     ...fencingWarnings(hasHaResources(await here.text(HA_RESOURCES), facts.parting.outOfHa), voters),
   ];

@@ -21,7 +21,7 @@ import {
   NOTHING_LEFT_OUT,
   unlessEmpty,
 } from "../../state/records/left-out.ts";
-import { AUTO_REPLICATE, BACKUP_COPIES } from "../../state/settings/keys.ts";
+import { AUTO_REPLICATE, BACKUP_COPIES, REPLICATE_DIRECTORIES } from "../../state/settings/keys.ts";
 
 /** Measuring a directory wakes its disk. */
 const MEASURED_MS = 7 * 86_400_000;
@@ -29,7 +29,7 @@ const MEASURED_MS = 7 * 86_400_000;
 export const leftOutPart: Part = {
   id: "left-out",
   title: "the record of the data that a failover leaves out",
-  settings: [AUTO_REPLICATE, BACKUP_COPIES],
+  settings: [AUTO_REPLICATE, BACKUP_COPIES, REPLICATE_DIRECTORIES],
   async plan({ cluster, node }) {
     const { here } = cluster;
     const state = cluster.state(LEFT_OUT_STATE);

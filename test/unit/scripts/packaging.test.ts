@@ -104,3 +104,16 @@ test.each([
     expect(result.files).toEqual(archive);
   },
 );
+
+test("prerm ends the mirroring, names the mirrors, and leaves the clones on which guests run mounted", () => {
+  const [thin, live] = [
+    "pve/tailmox-dir-0123456789",
+    "my pool/tailmox-dir-abcdef0123.live-v7-20270108-140500",
+  ];
+  const files = { "etc/fstab": "/dev/x /mnt/tailmox-directories/abcdef0123.live-v7-20270108-140500 ext4\n" };
+  const timeout = `case $* in *lvs*) echo '  ${thin}  '; echo '  pve/root' ;; *'-H -o name') echo '${live}' ;; esac`;
+  const result = runInRoot("prerm", "remove", { files, programs: { systemctl: "", timeout } });
+  expect(result).toMatchObject({ status: 0, files });
+  expect(result.stdout).toContain(`no longer updated:\n  ${thin}\n  ${live}\nGuests keep working`);
+  expect(result.calls).toContain("systemctl stop tailmox-directories.service");
+});
