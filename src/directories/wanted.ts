@@ -4,16 +4,12 @@ import type { Cluster } from "../cluster/cluster.ts";
 import { type ClusterFacts, readClusterFacts } from "../cluster/guests/cluster-facts.ts";
 import { hasNoReplicaTag } from "../cluster/replicas/remembered.ts";
 import { isSameSite } from "../cluster/sites/sites.ts";
-import { backingOfPath, isAtSiteOf } from "../cluster/storages/locate.ts";
 import { type DirectorySource, sourcesOf } from "../placement/directories.ts";
-import { isLeftOutByChoice } from "../placement/left-out.ts";
-import { savedDisks } from "../pve/guests/backup-target.ts";
+import { needsMirror } from "../placement/needs-mirror.ts";
 import { isSet, nextSettings } from "../pve/guests/config.ts";
 import type { GuestSetup } from "../pve/guests/guest.ts";
-import { isAvailableOn, storageOf } from "../pve/guests/storage.ts";
 import { jobsOf } from "../pve/replication/jobs.ts";
 import { wantsBackup } from "../replica-plan/backup.ts";
-import { leftOutDisks, planReplica, stepOf } from "../replica-plan/plan.ts";
 import { type AdjustmentRecord, isRecordOf, readAdjustments } from "../state/records/adjustments.ts";
 import { isSameMirror, MIRRORS_STATE, type Mirror } from "../state/records/mirrors.ts";
 import { isTestVmid } from "../state/records/scheduled-tests.ts";
@@ -70,29 +66,6 @@ function targetOf(facts: ClusterFacts, nodes: readonly string[], guest: GuestSet
   if (chosen !== undefined) return chosen;
   // Its files are worth keeping even if the guest itself has no protection yet.
   return offsite.length === 1 && wantsBackup(guest) && !hasNoReplicaTag(guest) ? offsite[0] : undefined;
-}
-
-function needsMirror(
-  facts: ClusterFacts,
-  guest: GuestSetup,
-  source: DirectorySource,
-  target: string,
-): boolean {
-  const { id, path, volume } = source;
-  if (isLeftOutByChoice(facts, guest, id)) return false;
-  if (volume?.storageId !== undefined) {
-    const plan = planReplica(guest, facts, target);
-    if (stepOf(plan) === "none") return !savedDisks(guest).some(({ volid }) => volid === id);
-    const storage = storageOf(facts.storages, id);
-    // The replica of the guest that owns such a volume may have it.
-    const isShared = storage !== undefined && isAvailableOn(storage, target);
-    return leftOutDisks(plan).some(
-      (one) => one.volume.volid === id && !(one.reason === "other-owner" && isShared),
-    );
-  }
-  // A server at another site outlasts the guest's own.
-  const { machines } = backingOfPath(facts, path, false, guest.home);
-  return machines.length === 0 || machines.some((one) => isAtSiteOf(facts, one, guest.home) !== false);
 }
 
 /** The node from which a guest has failed over has the original of its clone, and no room for a second one. */
