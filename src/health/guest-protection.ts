@@ -19,11 +19,12 @@ import {
   withoutData,
 } from "../placement/assessment.ts";
 import { volumeItem } from "../placement/left-out.ts";
+import { unmirroredDisks } from "../placement/needs-mirror.ts";
 import type { NodeFacts } from "../placement/node-facts.ts";
 import { failsOverOnlyByName } from "../placement/routers.ts";
 import { isSet, sizeOf } from "../pve/guests/config.ts";
 import type { GuestSetup } from "../pve/guests/guest.ts";
-import { leftOutDisks, stepOf } from "../replica-plan/plan.ts";
+import { stepOf } from "../replica-plan/plan.ts";
 import type { ReplicaPlan } from "../replica-plan/types.ts";
 import { isClone } from "../versions/clone-config.ts";
 
@@ -133,7 +134,7 @@ export function itemsOf(
 ): LeftOutItem[] | undefined {
   if (source.kind !== "none") return adjustments.flatMap(({ items = [] }) => items);
   if (!plan || stepOf(plan) === "none") return undefined;
-  return leftOutDisks(plan).map(({ volume }) => volumeItem(cluster, guest, volume));
+  return unmirroredDisks(cluster, plan).map(({ volume }) => volumeItem(cluster, guest, volume));
 }
 
 /** The reasons of these problems, each once. */

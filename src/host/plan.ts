@@ -50,7 +50,7 @@ export type StepCode =
 export type Loss = string | Note;
 
 export interface Note {
-  readonly code: "ignored-peer" | "initial-sync" | "pool-outlook" | "sync-schedule";
+  readonly code: "ignored-peer" | "initial-sync" | "mirrors" | "pool-outlook" | "sync-schedule";
   /** What the lines are about. Two notes with the same code and subjects may differ only in their estimates. */
   readonly subjects: readonly string[];
   /** The estimated amounts of data, in the order of the subjects to which they belong. */

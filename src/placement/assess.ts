@@ -20,6 +20,7 @@ import { Context } from "./checks/context.ts";
 import { checkCpuCount, checkDefaultArch, checkKvm, checkMachine, checkMemory } from "./checks/cpu.ts";
 import { checkBootDevice } from "./checks/devices.ts";
 import { checkHostCode } from "./checks/files.ts";
+import { withFirstMirrors } from "./checks/first-mirrors.ts";
 import { checkKey } from "./checks/keys.ts";
 import { useMirrors } from "./checks/mirrors.ts";
 import { checkSpace } from "./checks/space.ts";
@@ -61,7 +62,9 @@ export function assessGuest(
     node: node.name,
     source,
     obstacles,
-    adjustments: [...context.adjustments.values()].map((one) => withItems(cluster, guest, one)),
+    adjustments: [...context.adjustments.values()].map((one) =>
+      withFirstMirrors(context, withItems(cluster, guest, one)),
+    ),
     cards: context.cards,
     unknowns: [...context.unknowns],
     remarks: [...context.remarks],

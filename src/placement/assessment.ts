@@ -80,6 +80,8 @@ export interface Adjustment {
   readonly items?: readonly LeftOutItem[];
   /** The mirrors to which `value` leads. */
   readonly mirrors?: readonly MirrorUse[];
+  /** It lacks only directories whose first mirror is on its way. A failover still asks, but the owner has nothing to do. */
+  readonly awaitsMirror?: true;
 }
 
 /** What the guest starts without, such as "usb0", or with, such as "net0 on vmbr1". */
@@ -95,7 +97,7 @@ export interface LeftOutItem {
   readonly size: string | null;
   /** The owner has chosen that the guest fails over without it. */
   readonly isChosen: boolean;
-  /** It is a new disk, which the next sync brings. */
+  /** It is a new disk or directory, which the next sync or the first mirror brings. */
   readonly isAwaited?: true;
 }
 

@@ -6,7 +6,9 @@ import { savedDisks } from "../pve/guests/backup-target.ts";
 import type { GuestSetup } from "../pve/guests/guest.ts";
 import { isAvailableOn, storageOf } from "../pve/guests/storage.ts";
 import { leftOutDisks, planReplica, stepOf } from "../replica-plan/plan.ts";
-import type { DirectorySource } from "./directories.ts";
+import type { ReplicaPlan, UnreplicatedDisk } from "../replica-plan/types.ts";
+import { REPLICATE_DIRECTORIES } from "../state/settings/keys.ts";
+import { type DirectorySource, sourcesOf } from "./directories.ts";
 import { isLeftOutByChoice } from "./left-out.ts";
 
 export function needsMirror(
@@ -30,4 +32,15 @@ export function needsMirror(
   // A server at another site outlasts the guest's own.
   const { machines } = backingOfPath(facts, path, false, guest.home);
   return machines.length === 0 || machines.some((one) => isAtSiteOf(facts, one, guest.home) !== false);
+}
+
+/** The disks that a replica leaves out, without the directories that the mirrors bring while their setting is on. */
+export function unmirroredDisks(facts: ClusterFacts, plan: ReplicaPlan): UnreplicatedDisk[] {
+  const { guest, target } = plan;
+  const sources = facts.settings.peek(REPLICATE_DIRECTORIES)
+    ? sourcesOf(facts, guest.home, guest.settings)
+    : [];
+  return leftOutDisks(plan).filter(
+    ({ volume }) => !sources.some((one) => one.id === volume.volid && needsMirror(facts, guest, one, target)),
+  );
 }

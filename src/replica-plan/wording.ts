@@ -109,8 +109,10 @@ export function fixOf(plan: ReplicaPlan, disk: UnreplicatedDisk): string {
   }
 }
 
-const BACK_UP_FILES =
-  "copy the files of bind mounts to another site yourself, because Proxmox's backups skip them too (tailmox help everyday)";
+/** The command also switches the mirrors on. */
+export function mirrorAdvice(path: string): string {
+  return `mirror it to another site: tailmox replicate ${quote(path)}`;
+}
 
 const BACK_UP_DISKS =
   'set "Backup" on the disks that are left out, and back them up to a storage at another site (tailmox help backups)';
@@ -120,7 +122,7 @@ function backUpAdvice(
   { volume, use, reason }: UnreplicatedDisk,
   tooLargeFor: { readonly storage: string; readonly node: string } | undefined,
 ): string {
-  if (reason === "bind-mount") return BACK_UP_FILES;
+  if (reason === "bind-mount") return mirrorAdvice(volume.volid);
   if (use !== "system") return BACK_UP_DISKS;
   const backUp = "back up the guest to another site, which tailmox setup offers (tailmox help backups)";
   if (tooLargeFor)

@@ -3,39 +3,56 @@
  * out later, or whose guest is replicated without a plan, causes one alert.
  */
 
+import { type ClusterFacts, readClusterFacts } from "../cluster/guests/cluster-facts.ts";
 import { changeRecords, readRecords, recordOf, unlessDamaged } from "../cluster/replicas/remembered.ts";
 import { formatGuests } from "../format.ts";
 import { clock } from "../host/clock.ts";
 import type { Reader } from "../host/host.ts";
 import type { Step } from "../host/step.ts";
+import { sourcesOf } from "../placement/directories.ts";
+import { needsMirror, unmirroredDisks } from "../placement/needs-mirror.ts";
 import { isReplicated } from "../pve/guests/config.ts";
 import type { ClusterConfig } from "../pve/nodes.ts";
 import { measureBindMounts } from "../replica-plan/measure.ts";
 import { leftOutDisks, PASSED_OVER, replicatedDisks } from "../replica-plan/plan.ts";
 import type { ReplicaPlan } from "../replica-plan/types.ts";
-import { formatLeftOut } from "../replica-plan/wording.ts";
+import { formatLeftOut, mirrorAdvice } from "../replica-plan/wording.ts";
 import type { Problem } from "../state/problem.ts";
 import { REPLICA_CHANGED, type ReplicaRecord } from "../state/records/replicas.ts";
+import { REPLICATE_DIRECTORIES } from "../state/settings/keys.ts";
 import type { ReplicaFacts } from "../storage/replicas.ts";
 
 /** The warnings of a plan. */
 export async function leftOutLines(
+  facts: ClusterFacts,
   replicas: readonly Pick<ReplicaFacts, "guest" | "source">[],
 ): Promise<string[]> {
   const lines = [...Map.groupBy(replicas, ({ source }) => source.name).values()].map(async (own) => {
-    const plans = own.map(({ guest }) => guest.plan).filter((plan) => leftOutDisks(plan).length > 0);
+    const plans = own
+      .map(({ guest }) => guest.plan)
+      .filter((plan) => unmirroredDisks(facts, plan).length > 0);
     const source: Reader | undefined = own[0]?.source;
     const measured = source && (await measureBindMounts(source, plans));
     return plans.flatMap((plan) => [
-      `!! The replica of ${plan.guest.title} will lack ${formatLeftOut(plan, leftOutDisks(plan), measured)}.`,
+      `!! The replica of ${plan.guest.title} will lack ${formatLeftOut(plan, unmirroredDisks(facts, plan), measured)}.`,
+      ...mirrorFixes(facts, plan).map((fix) => `   Fix: ${fix}`),
     ]);
   });
   const all = (await Promise.all(lines)).flat();
   return all.length > 0 ? [...all, WITHOUT_DATA] : [];
 }
 
+/** The command for one directory is enough, because it switches on the mirrors of all. */
+function mirrorFixes(facts: ClusterFacts, { guest, target }: ReplicaPlan): string[] {
+  if (facts.settings.peek(REPLICATE_DIRECTORIES)) return [];
+  return sourcesOf(facts, guest.home, guest.settings)
+    .filter((one) => needsMirror(facts, guest, one, target))
+    .slice(0, 1)
+    .map(({ path }) => mirrorAdvice(path));
+}
+
 const WITHOUT_DATA =
-  "That data needs a backup at another site. A failover asks before it starts a guest without it, and the failback gives it back. Such a guest counts as protected only after: tailmox replicate --leave-out VMID";
+  "Without a mirror, that data needs a backup at another site. A failover asks before it starts a guest without it, and the failback gives it back. Such a guest counts as protected only after: tailmox replicate --leave-out VMID";
 
 /** The step that keeps the disks of `leftOutLines` from being reported again. */
 export async function toldSteps({ here }: ClusterConfig, plans: readonly ReplicaPlan[]): Promise<Step[]> {
@@ -104,12 +121,19 @@ function isWithin(sinceMs: number | undefined, spanMs: number): boolean {
   return sinceMs !== undefined && Math.abs(clock.now() - sinceMs) < spanMs;
 }
 
-export function leftOutProblems({ lacks = [] }: ReplicaRecord, plans: readonly ReplicaPlan[]): Problem[] {
+/** A directory that is meant to get a mirror is reported only if that fails (src/directories/part.ts). */
+export async function leftOutProblems(
+  here: Reader,
+  { lacks = [] }: ReplicaRecord,
+  plans: readonly ReplicaPlan[],
+): Promise<Problem[]> {
   const recent = lacks.filter(({ foundMs }) => isWithin(foundMs, REPORTED_MS)).map(({ id }) => id);
+  if (recent.length === 0) return [];
+  const facts = await readClusterFacts(here);
   return plans
     .flatMap((plan): Problem[] => {
       const { guest, target } = plan;
-      const disks = leftOutDisks(plan).filter(({ volume }) => recent.includes(volume.volid));
+      const disks = unmirroredDisks(facts, plan).filter(({ volume }) => recent.includes(volume.volid));
       if (disks.length === 0) return [];
       return [
         {
@@ -118,8 +142,8 @@ export function leftOutProblems({ lacks = [] }: ReplicaRecord, plans: readonly R
           members: [guest.home],
           guest: guest.id,
           what: `the replica of ${guest.title} on ${target} lacks ${formatLeftOut(plan, disks)}`,
-          why: `Its other disks are replicated. What is left out needs a backup at another site. This is reported only once.`,
-          fix: `to see how to protect it: tailmox replicate. To do without it: tailmox replicate --leave-out ${guest.id}`,
+          why: `Its other disks are replicated. What is left out needs a mirror or a backup at another site. This is reported only once.`,
+          fix: `${mirrorFixes(facts, plan)[0] ?? "to see how to protect it: tailmox replicate"}. To do without it: tailmox replicate --leave-out ${guest.id}`,
         },
       ];
     })

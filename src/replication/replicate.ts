@@ -1,6 +1,7 @@
 /** The changing actions of `tailmox replicate`. Each one plans, asks for consent, and applies its plan. */
 
 import type { Cluster } from "../cluster/cluster.ts";
+import { readClusterFacts } from "../cluster/guests/cluster-facts.ts";
 import { REPLICATION_PART } from "../cluster/replicas/remembered.ts";
 import { UserError } from "../errors.ts";
 import type { GuestProtection } from "../health/index.ts";
@@ -15,6 +16,7 @@ import { describeRuns } from "../pve/replication/schedule.ts";
 import { skipSteps } from "../replica-plan/skip.ts";
 import {
   AUTO_REPLICATE,
+  REPLICATE_DIRECTORIES,
   REPLICATE_RATE,
   REPLICATE_SCHEDULE,
   REPLICATE_WINDOW,
@@ -71,7 +73,7 @@ export async function replicateGuests(
   const [syncs, { steps, losses, protections }, leftOut, told] = await Promise.all([
     seedTo ? planSeedTo(cluster, config, planned, seedTo) : planSyncs(findings, options),
     planOutcome(cluster, config, replicas),
-    leftOutLines(replicas),
+    readClusterFacts(cluster.here).then((facts) => leftOutLines(facts, replicas)),
     toldSteps(config, plans),
   ]);
   const plan = {
@@ -116,11 +118,14 @@ function describeOutcome({ guest, assessment }: GuestProtection): string[] {
   const verdict =
     formatVerdict(assessment, clock.now()) + (reasons.length > 0 ? ` (${reasons.join("; ")})` : "");
   const code = verdictOf(assessment);
-  const mark = code === "starts" ? "" : "!! ";
+  const isWhole =
+    code === "adjusted" &&
+    assessment.adjustments.every((one) => one.kind === "directory" || one.awaitsMirror);
+  const mark = code === "starts" || isWhole ? "" : "!! ";
   const lacksVerb = code === "unprotected" || (code !== "blocked" && assessment.source.kind === "none");
   return [
     `${mark}If ${guest.home} fails, ${guest.title} ${lacksVerb ? "is " : ""}${verdict}.`,
-    ...fixesOf(assessment).map((fix) => `   Fix: ${fix}`),
+    ...(isWhole ? [] : fixesOf(assessment)).map((fix) => `   Fix: ${fix}`),
     ...assessment.remarks.map((remark) => `!! After a failover of ${guest.title}: ${remark}.`),
   ];
 }
@@ -130,7 +135,10 @@ export async function replicateAutomatically(
   cluster: Cluster,
   options: {
     readonly [Key in "schedule" | "limitMbit" | "window"]?: SyncSettings[Key] | null;
-  } & Confirmation,
+  } & Confirmation & {
+      /** The same plan of `setup` switches on the mirrors of directories. */
+      readonly willMirror?: boolean;
+    },
   ui: Ui,
 ): Promise<Applied> {
   const { schedule, limitMbit, window } = options;
@@ -146,7 +154,8 @@ export async function replicateAutomatically(
   const phase = ui.progress.phase("Guests", "choosing a node at another site for each");
   const before = await readSettings(cluster.here);
   const changes = [...given, ...(await planOptIn(cluster, before))];
-  const { losses, planned, skipped, pools } = await previewAuto(cluster, before.with(changes), before);
+  const after = before.with(options.willMirror ? [...changes, [REPLICATE_DIRECTORIES, "on"]] : changes);
+  const { losses, planned, skipped, pools } = await previewAuto(cluster, after, before);
   phase[skipped.some(({ fix }) => fix) ? "warn" : "ok"](`${planned.length} to replicate`);
   const plan = {
     title: "Plan",

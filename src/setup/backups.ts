@@ -37,10 +37,8 @@ export const backupsStage: Stage = {
     const needingBackup = await withoutReplica(facts, copied);
     const offer = await reasonToOffer(setup, facts, copied);
     if (needingBackup.length === 0 && !offer) {
-      const isPartial = (await facts.guests()).some(
-        ({ protection }) => protection.replica?.step === "partial-replica",
-      );
-      const rest = isPartial ? ", but back up what the replicas leave out" : "";
+      const isPartial = (await facts.guests()).some((one) => one.isPartial);
+      const rest = isPartial ? ", but protect what the replicas leave out" : "";
       return { state: "not needed", detail: `no guest depends on one for a failover${rest}` };
     }
     const lacking = needingBackup.filter(isUnprotected);

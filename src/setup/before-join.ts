@@ -3,6 +3,7 @@
 import { reasonOf, UserError } from "../errors.ts";
 import { formatGuests } from "../format.ts";
 import type { Host } from "../host/host.ts";
+import { sourcesOf } from "../placement/directories.ts";
 import { moveOf } from "../placement/remedies/move.ts";
 import { withSetting } from "../pve/files/section-file.ts";
 import { isThinStorage } from "../pve/files/thin-storages.ts";
@@ -89,14 +90,29 @@ function describe(from: Side, to: Side, whyNoThin: string | undefined): string[]
       return `!! Not protected by a replica: ${which}, because ${why}. After the join, ${own.every(hasOffer) ? "setup checks whether it can change that" : "tailmox replicate shows what to do"}.`;
     return [
       `Can be protected by a replica, if there is room for it: ${which}.`,
-      ...own
-        .filter((plan) => leftOutDisks(plan).length > 0)
-        .map(
-          (plan) =>
-            `!! The replica of ${guestTitle(vmidOf(plan), plan.guest)} of ${node} will lack ${formatLeftOut(plan)}.${moveOf(plan, "unmeasured") ? MAY_MOVE : ""}`,
-        ),
+      ...own.flatMap((plan) =>
+        leftOutLines(from, plan, `${guestTitle(vmidOf(plan), plan.guest)} of ${node}`),
+      ),
     ];
   });
+}
+
+function leftOutLines({ storages }: Side, plan: ReplicaPlan, title: string): string[] {
+  const sources = sourcesOf(
+    { storages, mappings: { dir: [], pci: [], usb: [] } },
+    plan.guest.home,
+    plan.guest.settings,
+  );
+  const { directories, lacking } = Object.groupBy(leftOutDisks(plan), ({ volume }) =>
+    sources.some(({ id }) => id === volume.volid) ? "directories" : "lacking",
+  );
+  const move = moveOf(plan, "unmeasured") ? MAY_MOVE : "";
+  return [
+    ...(directories
+      ? [`Can be mirrored, if there is room for it: ${formatLeftOut(plan, directories)} of ${title}.`]
+      : []),
+    ...(lacking ? [`!! The replica of ${title} will lack ${formatLeftOut(plan, lacking)}.${move}`] : []),
+  ];
 }
 
 const MAY_MOVE = " After the join, setup checks whether it can move the disk of its firmware.";

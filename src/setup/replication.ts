@@ -37,9 +37,7 @@ export const replicationStage: Stage = {
     const replicated = guests.filter(({ protection }) => protection.source === "replica").length;
     const syncing = guests.filter(({ firstCopies }) => firstCopies.length > 0).length;
     const partial = guests
-      .filter(
-        ({ protection }) => protection.source === "replica" && protection.replica?.step === "partial-replica",
-      )
+      .filter(({ protection, isPartial }) => protection.source === "replica" && isPartial)
       .map(({ guest }) => guest);
     const detail =
       `${replicated} of ${counted(guests.length, "guest")} replicated` +

@@ -67,8 +67,12 @@ export async function completeCluster(setup: Setup): Promise<StageReport[]> {
   if (hasOffers) await runIfMissing(disksStage, setup, failures);
   const now = hasOffers ? await readFacts(setup.cluster) : facts;
   const chosen = guide ? await chooseStages(allowed, setup, now, guide) : allowed;
-  if (guide) await runWithOnePlan(chosen, setup, guide, failures);
-  else for (const stage of chosen) await runIfMissing(stage, setup, failures);
+  // Replication comes first, and must not warn of the directories that a later stage protects.
+  const willMirror =
+    chosen.includes(directoriesStage) && (await inspect(directoriesStage, now, setup)).state === "missing";
+  const planned = { ...setup, options: { ...options, willMirror } };
+  if (guide) await runWithOnePlan(chosen, planned, guide, failures);
+  else for (const stage of chosen) await runIfMissing(stage, planned, failures);
   return (await inspectStages(setup, undefined, true)).map((report): StageReport => {
     const { id, state } = report;
     const error = failures.get(id);
@@ -90,12 +94,14 @@ async function chooseStages(
 ): Promise<Stage[]> {
   const offered: Stage[] = [];
   const recommended: string[] = [];
+  const implied: Stage[] = [];
   for (const stage of allowed.filter(({ offer }) => offer !== undefined)) {
-    const { state, mayImprove } = await inspect(stage, facts, setup);
+    const { state, mayImprove, isImplied } = await inspect(stage, facts, setup);
     const follows = stage === testStage && state !== "not needed" && offered.includes(replicationStage);
     const isOpen = state === "missing" || follows;
-    if (isOpen || mayImprove) offered.push(stage);
-    if (isOpen && ((await stage.isRecommended?.(setup)) ?? true)) recommended.push(stage.id);
+    if (isImplied) implied.push(stage);
+    else if (isOpen || mayImprove) offered.push(stage);
+    if (isOpen && !isImplied && ((await stage.isRecommended?.(setup)) ?? true)) recommended.push(stage.id);
   }
   const labels = offered.map(({ id, offer = "" }) => [id, offer] as const);
   const ids =
@@ -106,7 +112,11 @@ async function chooseStages(
           labels,
           recommended,
         );
-  return allowed.filter(({ id, offer }) => offer === undefined || ids.includes(id));
+  const isDeclined = offered.includes(replicationStage) && !ids.includes(replicationStage.id);
+  return allowed.filter(
+    (stage) =>
+      stage.offer === undefined || ids.includes(stage.id) || (implied.includes(stage) && !isDeclined),
+  );
 }
 
 async function runWithOnePlan(
@@ -179,7 +189,7 @@ async function inspect(
   stage: Stage,
   facts: Facts,
   setup: Setup,
-): Promise<Omit<StageReport, "id"> & Pick<StageState, "mayImprove" | "isEnough">> {
+): Promise<Omit<StageReport, "id"> & Pick<StageState, "mayImprove" | "isImplied" | "isEnough">> {
   try {
     return await stage.inspect(facts, setup);
   } catch (error) {

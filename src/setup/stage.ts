@@ -9,9 +9,11 @@ import { refuseChange } from "../host/gate.ts";
 import { type Host, withClosedGate } from "../host/host.ts";
 import type { StepCode } from "../host/plan.ts";
 import type { Consent, Guide, Ui } from "../host/ui.ts";
+import { unmirroredDisks } from "../placement/needs-mirror.ts";
 import { failsOverUnasked } from "../placement/selection.ts";
 import type { GuestSetup } from "../pve/guests/guest.ts";
 import { isRecentBackup } from "../replica-plan/backup-age.ts";
+import { planReplica } from "../replica-plan/plan.ts";
 import { type GuestRow, listWithSites } from "../replication/index.ts";
 import { awaitedSyncs } from "../state/records/initial-syncs.ts";
 import { readSettings, type Settings } from "../state/settings/settings.ts";
@@ -49,6 +51,8 @@ export interface StageState {
   readonly detail: string;
   /** It is not missing, but is offered together with other stages, because the owner may have a better answer. */
   readonly mayImprove?: boolean;
+  /** No guest needs it yet, so it is not worth a line in the list, and is chosen together with replication. */
+  readonly isImplied?: boolean;
   /** What it still lacks can be added in any run, but does not keep the setup from being complete. */
   readonly isEnough?: true;
   /** It is waiting for something that ends without the owner. */
@@ -73,6 +77,8 @@ export interface SetupOptions extends Consent {
   readonly dayLimitMbit?: number;
   /** Traffic shaping is part of the same plan, and not yet on. */
   readonly willShape?: boolean;
+  /** The mirrors of directories are part of the same run, and not yet on. */
+  readonly willMirror?: boolean;
   readonly acceptRisks: readonly string[];
   readonly loginTimeoutMs: number;
   /** In milliseconds. */
@@ -133,6 +139,8 @@ export interface Protected extends GuestRow {
   readonly setup: GuestSetup;
   /** Whether recent data of it outlasts the loss of its whole site, or of its node if there is only one site. */
   readonly hasDataElsewhere: boolean;
+  /** Its replica leaves out data that gets no mirror either. */
+  readonly isPartial: boolean;
   /** See `failsOverUnasked`. */
   readonly isSelected: boolean;
 }
@@ -173,6 +181,9 @@ async function readGuests(cluster: Cluster, { votes }: Sites): Promise<Protected
       protection,
       setup,
       hasDataElsewhere: source !== "none" && !isOld,
+      isPartial:
+        protection.replica?.step === "partial-replica" &&
+        unmirroredDisks(facts, planReplica(setup, facts, protection.node ?? "")).length > 0,
       isSelected: failsOverUnasked(facts, setup),
     };
   });

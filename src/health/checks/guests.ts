@@ -13,7 +13,7 @@ import { awaitedSync } from "../../state/records/initial-syncs.ts";
 import { hasListedReplicas } from "../../storage/probed.ts";
 import { propertiesOf } from "../../storage/properties.ts";
 import type { Finding } from "../finding.ts";
-import { fixesOf, formatProblems, type GuestProtection, problemsOf } from "../guest-protection.ts";
+import { fixesOf, formatProblems, type GuestProtection } from "../guest-protection.ts";
 import { runAdvice } from "./data.ts";
 
 const DAY_MS = 86_400_000;
@@ -52,7 +52,9 @@ export function guestFindings(
     if (failovers.some((one) => one.guest === id && one.fromNode === node)) return [];
 
     const about = { guest: id, members: [home, ...targets], fix: fixesOf(assessment).join(". Also: ") };
-    const problems = source.kind === "none" && !hasListedReplicas(there, guest) ? [] : problemsOf(assessment);
+    const lacking = adjustments.filter((one) => needsConsent(one) && !one.awaitsMirror);
+    const problems =
+      source.kind === "none" && !hasListedReplicas(there, guest) ? [] : [...obstacles, ...lacking];
     const reasons = formatProblems(problems);
     const blockers = obstacles.filter((one) => problems.includes(one));
     // One finding about the pool stands for all of its guests.
@@ -76,7 +78,6 @@ export function guestFindings(
     if (disabled.length > 0) return disabled;
     if (reasons !== "") {
       // The owner has been told what a replica lacks, and a new disk arrives with the next run.
-      const lacking = adjustments.filter(needsConsent);
       const level = lacking.some(({ kind }) => kind === "script") ? "danger" : "advice";
       const mayChoose = lacking.some(({ kind, code }) => kind === "data" && code !== "not-synced");
       const fix = mayChoose

@@ -14,10 +14,11 @@ import {
 } from "../../placement/assessment.ts";
 import { replicaNodes } from "../../placement/checks/unreplicated.ts";
 import { formatItem, volumeItem } from "../../placement/left-out.ts";
+import { unmirroredDisks } from "../../placement/needs-mirror.ts";
 import { whyOnlyByName } from "../../placement/selection.ts";
 import type { GuestSetup } from "../../pve/guests/guest.ts";
 import { isRecentBackup } from "../../replica-plan/backup-age.ts";
-import { leftOutDisks, stepOf } from "../../replica-plan/plan.ts";
+import { stepOf } from "../../replica-plan/plan.ts";
 import { whyOf } from "../../replica-plan/wording.ts";
 import { guestsOf } from "../../state/problem.ts";
 import { awaitedSync } from "../../state/records/initial-syncs.ts";
@@ -144,7 +145,7 @@ function leftOutOf(
     );
   const isAwaited = state === "first-sync" || state === "target-offline";
   if (!isAwaited || !plan || stepOf(plan) !== "partial-replica") return null;
-  return leftOutDisks(plan).map((disk) =>
+  return unmirroredDisks(cluster, plan).map((disk) =>
     figuresOf(disk.volume.slot, whyOf(plan, disk), volumeItem(cluster, guest, disk.volume)),
   );
 }
@@ -230,6 +231,8 @@ function judge(one: Case): Judgement {
     .flatMap(({ items = [] }) => items.filter((item) => !item.isChosen));
   if (lacking.length > 0) {
     const without = `it would start without ${listed(lacking.map(formatItem))}`;
+    if (adjustments.filter(needsConsent).every(({ awaitsMirror }) => awaitsMirror))
+      return { state: "first-sync", label: "first mirror", detail: `${without} until that has arrived` };
     const when = lacking.every(({ isAwaited }) => isAwaited) ? " until its next sync" : "";
     return { state: "partial", detail: [without + when, ...remarks].join("; "), fixes };
   }

@@ -71,6 +71,9 @@ export const replicationPart: Part = {
       ...(canQueue ? placement.planned.map(({ facts }) => facts.guest.plan) : []),
     ]);
     const copies = placement.refused.size > 0 ? (await readClusterFacts(cluster.here)).backupCopies : [];
+    const leftOut = await Promise.all(
+      survey.guests.map(({ record, plans }) => leftOutProblems(cluster.here, record, plans)),
+    );
     return {
       steps: [
         ...skips,
@@ -81,10 +84,7 @@ export const replicationPart: Part = {
         ...(survey.queue.some(({ isAutomatic }) => isAutomatic) ? [RESUME] : []),
       ],
       isBookkeeping: !canQueue && skips.length === 0,
-      problems: [
-        ...problemsOf(view, survey, placement, copies),
-        ...survey.guests.flatMap(({ record, plans }) => leftOutProblems(record, plans)),
-      ],
+      problems: [...problemsOf(view, survey, placement, copies), ...leftOut.flat()],
     };
   },
 };

@@ -1,6 +1,7 @@
 /** Says what automatic replication would do on every node, for the plans of `replicate --auto` and `config set`. */
 
 import type { Cluster } from "../../cluster/cluster.ts";
+import { readClusterFacts } from "../../cluster/guests/cluster-facts.ts";
 import { NO_REPLICA_TAG, readRecords } from "../../cluster/replicas/remembered.ts";
 import { UserError } from "../../errors.ts";
 import { formatGuests, size } from "../../format.ts";
@@ -83,7 +84,10 @@ export async function previewAuto(cluster: Cluster, settings: Settings, before: 
   const losses = [
     ...transferNotes(planned),
     ...outlookNotes(pools),
-    ...(await leftOutLines(planned.map(({ facts }) => facts))),
+    ...(await leftOutLines(
+      { ...(await readClusterFacts(cluster.here)), settings },
+      planned.map(({ facts }) => facts),
+    )),
     ...skipSteps(planned.map(({ facts }) => facts.guest.plan)).map(
       ({ title }) => `For Proxmox's replication, tailmox will ${title}.`,
     ),
