@@ -17,6 +17,7 @@
  * Unrelated features may use only what is listed here.
  */
 
+export { emptyDirectoryPart } from "./empty-directory.ts";
 export { MISSING_DATA } from "./plan/place.ts";
 export { requestFirstTest } from "./scheduled-tests/first-test.ts";
 export { testFailoverPart } from "./scheduled-tests/part.ts";

@@ -1,6 +1,6 @@
 import { type Pause, pauseJobs, readPauses, takeFromHa, wantedJobs } from "../activity/pauses.ts";
 import type { Cluster } from "../cluster/cluster.ts";
-import { disksOf, presentValue } from "../cluster/guests/left-out.ts";
+import { disksOf, presentValue, withChangedSettings } from "../cluster/guests/left-out.ts";
 import { cloneSteps } from "../directories/clones.ts";
 import { obstacleOf, reasonOf, UserError } from "../errors.ts";
 import { formatGuests } from "../format.ts";
@@ -12,6 +12,7 @@ import { startService } from "../host/service.ts";
 import { joinResults, type Step, type StepResult } from "../host/step.ts";
 import { holdServicePart } from "../parts/holds.ts";
 import { partSteps } from "../parts/steps.ts";
+import { createEmptyDirectory, hasPlaceholder } from "../placement/placeholders.ts";
 import { readGuestNumbers } from "../pve/files/pve-files.ts";
 import { allVolumesOf, isImage, snapshotNames } from "../pve/guests/config.ts";
 import { type GuestSetup, poolsOfGuest } from "../pve/guests/guest.ts";
@@ -321,6 +322,7 @@ function reassignGuests(
       const table = placed.some(({ move }) => move) ? await readNetwork(here) : undefined;
       for (const { guest, node: name, changes, move } of placed) {
         const [owner = guest.home, target] = [owners.get(guest.id), targets.get(name)];
+        if (target && hasPlaceholder(withChangedSettings(guest, changes))) await createEmptyDirectory(target);
         if (!target || owner === name) continue;
         if (!diskless.includes(guest.id) && (await cluster.isOnline(guest.home))) {
           throw new UserError(

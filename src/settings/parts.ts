@@ -1,7 +1,7 @@
 import { releaseSteps } from "../activity/pauses.ts";
 import { backupCopiesPart } from "../backups/index.ts";
 import { directoriesPart } from "../directories/index.ts";
-import { replacedDisksPart, servicesPart, testFailoverPart } from "../failover/index.ts";
+import { emptyDirectoryPart, replacedDisksPart, servicesPart, testFailoverPart } from "../failover/index.ts";
 import { networkPart, networkServicePart, nodeLansPart } from "../guest-network/index.ts";
 import { shapingPart } from "../links/index.ts";
 import { corosyncPart, renewalPart, webPart } from "../membership/index.ts";
@@ -92,6 +92,7 @@ export const PARTS: readonly Part[] = [
   transferLimitPart,
   { ...backupCopiesPart, units: [COPIES_UNIT] },
   directoriesPart,
+  emptyDirectoryPart,
 
   // Restore points and test failovers.
   { ...restorePointsPart, units: ["tailmox-restore-points.service"] },

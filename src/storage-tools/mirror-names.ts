@@ -70,6 +70,9 @@ export function versionsOf(id: string, names: readonly MirrorName[]): MirrorVers
 /** LXC opens the source of an lxc.mount.entry without root's rights, so this is not below /var/lib/tailmox. */
 export const MIRRORS_PATH = "/mnt/tailmox-directories";
 
+/** It takes the place of a container's mount point that a failover leaves out (src/placement/placeholders.ts). */
+export const EMPTY_DIRECTORY = `${MIRRORS_PATH}/empty`;
+
 export function mountPointOf(name: MirrorName): string {
   return `${MIRRORS_PATH}/${mirrorName(name).slice(MIRROR_PREFIX.length)}`;
 }

@@ -15,6 +15,7 @@ import { settingsAt, settingsToStore } from "../pve/guests/snapshots.ts";
 import { metaWithUidOf, withMeta } from "../pve/guests/uid.ts";
 import { keyIs } from "../pve/traits/config-keys.ts";
 import { withChanges } from "../state/records/adjustments.ts";
+import { MIRRORS_PATH } from "../storage-tools/mirror-names.ts";
 
 /**
  * A configuration with the settings of a scheduled point, and with the snapshots of the later configuration `text`.
@@ -43,7 +44,8 @@ export function withStoredSettings(text: string, stored: string | undefined): st
  * - "Skip replication" of each disk, which decides what crosses the link;
  * - "Start at boot", so that a guest that is meant to be off stays off;
  * - the uid, as in Proxmox's rollback;
- * - the keys in `adjusted`, which a failover has fitted to that node.
+ * - the keys in `adjusted`, which a failover has fitted to that node;
+ * - the mount points that had a placeholder or the clone of a mirror, because the point is from the time of a failover.
  *
  * A disk that the point lacks becomes an unused disk, as in Proxmox's rollback.
  */
@@ -55,7 +57,10 @@ export function configAt(
 ): string {
   const settings = settingsAt(then, snapshot);
   const now = parseGuestConfig(present);
-  for (const key of [...sharedCards(settings, now.settings), "tags", "onboot", ...adjusted]) {
+  const standIns = volumesOf({ settings }).flatMap(({ slot, volid }) =>
+    volid.startsWith(`${MIRRORS_PATH}/`) ? slot : [],
+  );
+  for (const key of [...sharedCards(settings, now.settings), "tags", "onboot", ...adjusted, ...standIns]) {
     const value = now.settings.get(key);
     if (value === undefined) settings.delete(key);
     else settings.set(key, value);

@@ -6,6 +6,7 @@ import { type GuestSetup, readSetups } from "../../pve/guests/guest.ts";
 import type { ClusterConfig } from "../../pve/nodes.ts";
 import { type AdjustmentRecord, isRecordOf, type SettingChange } from "../../state/records/adjustments.ts";
 import { type FailoverRecord, isDisplaced } from "../../state/records/failovers.ts";
+import { EMPTY_DIRECTORY } from "../../storage-tools/mirror-names.ts";
 import { isIsolated } from "./wiring.ts";
 
 type Guest = Pick<GuestSetup, "id" | "tool" | "home" | "settings" | "sections">;
@@ -186,7 +187,7 @@ export function afterFailback(
       (one) =>
         disks.includes(diskOf({ ...one, value: one.was }) ?? "") ||
         (changes.some((change) => isSameSlot(change, one)) &&
-          (record.node === guest.home || one.value === undefined)),
+          (record.node === guest.home || one.value === undefined || isPlaceholder(one))),
     );
     const isStopover = record.node !== guest.home;
     const isRestored = (mustMove && record === own[first]) || undefined;
@@ -221,6 +222,11 @@ export function describeLeftOut({ guest, node, home, changes, volumes }: LeftOut
 /** Such as "mp0 and usb0". A disk that is also restored in snapshots is named once. */
 export function formatKeys(changes: readonly SettingChange[]): string {
   return listed(new Set(changes.map(({ key }) => key)));
+}
+
+/** Whether an empty directory takes the place of a mount point that is left out. */
+export function isPlaceholder({ value }: SettingChange): boolean {
+  return value?.startsWith(`${EMPTY_DIRECTORY},`) === true;
 }
 
 /** The storage volume that a setting names, unless it is an ISO image. */

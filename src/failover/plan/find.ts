@@ -2,6 +2,7 @@ import { readPauses, wantedHaState } from "../../activity/pauses.ts";
 import { formatOld } from "../../ages.ts";
 import type { Cluster } from "../../cluster/cluster.ts";
 import type { ClusterFacts } from "../../cluster/guests/cluster-facts.ts";
+import { isPlaceholder } from "../../cluster/guests/left-out.ts";
 import { formatCards } from "../../cluster/guests/reach.ts";
 import { mirrorsOf } from "../../directories/clones.ts";
 import { UserError } from "../../errors.ts";
@@ -305,7 +306,18 @@ export function formatCandidates({
   );
   return [
     ...placed.flatMap(
-      ({ guest, node: target, copiedMs: ms, restore, point, adjustments, cards, remarks, unknowns }) => [
+      ({
+        guest,
+        node: target,
+        copiedMs: ms,
+        restore,
+        point,
+        adjustments,
+        changes,
+        cards,
+        remarks,
+        unknowns,
+      }) => [
         `${guest.title}: starts on ${target} ${restore ? formatBackup(restore) : point ? `from ${describePoint(point)}` : from(ms)}` +
           (adjustments.length > 0 ? `, ${formatAdjustments(adjustments)}` : ""),
         ...warn(guest, [
@@ -315,6 +327,9 @@ export function formatCandidates({
               .map((one) => `${formatAdjustments([one])}, because ${one.why}`),
           ),
         ]),
+        ...changes
+          .filter(isPlaceholder)
+          .map(({ key }) => `${guest.title}: ${key} is empty and read-only until the failback`),
         ...mirrorsOf({ adjustments }).map(
           ({ source, timeMs }) =>
             `${guest.title}: the mirror of ${source.path} is ${formatOld(timeMs, clock.now())}`,

@@ -24,6 +24,7 @@ import {
   type Obstacle,
 } from "../../placement/assessment.ts";
 import { type NodeFacts, readNodeFacts } from "../../placement/node-facts.ts";
+import { withPlaceholders } from "../../placement/placeholders.ts";
 import type { Outage } from "../../placement/storage-fate.ts";
 import type { NodeBackups } from "../../pve/guests/backups.ts";
 import { nextSettings, snapshotNames, volumesOf } from "../../pve/guests/config.ts";
@@ -284,7 +285,11 @@ export function complete({ replicas: all, facts, tasks }: Survey, placed: Placed
       ),
   ];
   const isAdjusted = (one: SettingChange) => isCurrent(one) && adjustments.some(({ key }) => key === one.key);
-  const changes = [...adjustments, ...inSections, ...absent.filter((one) => !isAdjusted(one))];
+  const changes = [
+    ...withPlaceholders(guest, adjustments),
+    ...inSections,
+    ...absent.filter((one) => !isAdjusted(one)),
+  ];
   const remaining = withChangedSettings(
     guest,
     adjustments.filter(({ value }) => value === undefined),

@@ -32,6 +32,7 @@ import { genericContent, isTooOldForContent, volumeContent } from "../../pve/tra
 import { hasTrait } from "../../pve/traits/storage-types.ts";
 import { fixOf, whyOf } from "../../replica-plan/wording.ts";
 import { findReplica } from "../../storage/probed.ts";
+import { EMPTY_DIRECTORY } from "../../storage-tools/mirror-names.ts";
 import { isThin } from "../../storage-tools/volume-names.ts";
 import type { Source } from "../assessment.ts";
 import type { NodeFacts } from "../node-facts.ts";
@@ -351,6 +352,8 @@ function importImage(context: Context, slot: string, volid: string): string {
 function locatePath(context: Context, volume: GuestVolume): Presence {
   const { slot, volid, options } = volume;
   const { node, guest, isOrigin } = context;
+  // A failover and a migration create it.
+  if (volid === EMPTY_DIRECTORY) return "present";
   const isMarked = isSet({ settings: options }, "shared");
   const lost = isMarked && whyPathIsLost(context, volid);
   if (lost) return { why: lost, fix: moveAdvice(context, volid) };

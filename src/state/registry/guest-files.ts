@@ -49,6 +49,12 @@ export const GUEST_FILES: readonly Installed[] = [
     removedBy: "Whatever deletes the volume. The empty directory stays.",
   },
   {
+    names: ["/mnt/tailmox-directories/empty"],
+    purpose: "A container that fails over without a mount point gets this directory in its place, read-only",
+    createdBy: "That failover, and then `tailmox-config.service` on the other nodes",
+    removedBy: "Only you, once no container's configuration names it",
+  },
+  {
     names: ["/var/lib/vz/tailmox-transit"],
     purpose:
       "The disks of a [restored guest on its way back](../trouble/failover-cases.md#guests-that-were-restored-from-a-backup) to or from ZFS. Meanwhile, `/etc/pve/storage.cfg` has the storage `tailmox-transit-VMID`.",
