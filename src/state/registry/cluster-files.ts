@@ -320,7 +320,6 @@ export const CLUSTER_WIDE_FILES: readonly Installed[] = [
     leave: "delete",
     undo: "delete",
     state: MIRRORS_STATE,
-    isShareable: true,
   },
   {
     names: ["/etc/pve/tailmox-restores.json"],
