@@ -220,6 +220,7 @@ export const programs: Record<string, Program> = {
   }),
   mkdir: silent(({ world, node, args }) => {
     const path = args.at(-1) ?? "";
+    if (path.startsWith("/mnt/")) node.trees.edit(path, (editor, rest) => editor.makeDirectory(rest));
     if (!path.startsWith("/etc/pve/") || args.includes("-p")) return;
     if (node.db.directories.has(path))
       throw new Exit(`mkdir: cannot create directory '${path}': File exists`);
