@@ -29,6 +29,7 @@ import { clock } from "../host/clock.ts";
 import { assertNotStopped } from "../host/interrupt.ts";
 import { poll } from "../host/run.ts";
 import { joinResults, type Plan, type Step } from "../host/step.ts";
+import { createEmptyDirectory, hasPlaceholder } from "../placement/placeholders.ts";
 import { syncNode } from "../pve/publish-address.ts";
 import { isSameReplica } from "../pve/replication/jobs.ts";
 import { type PlannedSync, planSyncs } from "../replication/plan.ts";
@@ -207,6 +208,7 @@ async function migrateGuest(
     await unlessFull(cluster, migration, () => makeRoomFor(cluster, migration));
     await removeOldCloudInit(cluster, guest, target, migration.fullCopy?.wayHome?.landings);
     await forgetOrigin(cluster, guest);
+    if (hasPlaceholder(guest)) await createEmptyDirectory(target);
   }
   if (way === "off") {
     await prepareCards(cluster, migration, onProgress);
