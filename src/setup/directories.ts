@@ -33,7 +33,10 @@ export const directoriesStage: Stage = {
       (one) => !mirrored.includes(one) && (one.triedMs === undefined || one.obstacle),
     );
     if (lacking.length === 0)
-      return { state: "done", detail: wanted.length > 0 ? `hourly; ${detail}` : "no guest has one yet" };
+      return {
+        state: "done",
+        detail: wanted.length > 0 ? `hourly; ${detail}` : "there is none to mirror yet",
+      };
     return lacking.some(({ obstacle }) => obstacle)
       ? { state: "waiting", detail: `${detail}; see tailmox doctor` }
       : { state: "waiting", detail, endsByItself: true };

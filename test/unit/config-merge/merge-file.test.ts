@@ -262,6 +262,26 @@ test("a state file is merged by record, also if one side has deleted it with its
   expectEitherWay("tailmox-snippets.json", file("1"), undefined, file("1", "2"), file("2"));
 });
 
+test("passes over a directory on both sides are no conflict, and each side keeps its other mirrors", () => {
+  const mirror = (id: string, triedMs: number) => ({
+    id: id.repeat(10),
+    node: "a",
+    path: `/${id}`,
+    target: "b",
+    triedMs,
+  });
+  const file = (...mirrors: readonly object[]) => json({ mirrors });
+  const [base, lost, current] = [
+    file(mirror("a", 1)),
+    file(mirror("a", 2), mirror("b", 2)),
+    file(mirror("a", 3)),
+  ];
+  expect(merge("tailmox-directories.json", base, lost, current)).toMatchObject({
+    text: file(mirror("a", 3), mirror("b", 2)),
+    hasConflict: false,
+  });
+});
+
 test("the VMIDs that either side has used are all listed", () => {
   const path = "virtual-guest/used-guest-ids";
   expectEitherWay(path, "100\n", "100-101\n", "100\n102\n200\n", "100-102\n200\n");

@@ -371,11 +371,7 @@ test.each<[string, Case, string]>([
     {},
     'set "Backup" on the disks that are left out, and back them up to a storage at another site (tailmox help backups)',
   ],
-  [
-    `${CT}mp0: /mnt/my films,mp=/x`,
-    {},
-    "copy the files of bind mounts to another site yourself, because Proxmox's backups skip them too (tailmox help everyday)",
-  ],
+  [`${CT}mp0: /mnt/my films,mp=/x`, {}, "mirror it to another site: tailmox replicate '/mnt/my films'"],
   [
     "net0: virtio,bridge=dmz",
     { cluster: { vnets: "vnet: dmz\n\tzone site\n" } },

@@ -42,8 +42,7 @@ test("each guest has a verdict, and the summary is followed by the fixes", () =>
         (mail) cannot start elsewhere. Guest 103 would start without /srv/films.
       If you can do without that data in an outage: tailmox replicate --leave-out 103
       Fix 101: on pve1: qm set 101 --cores 8
-      Fix 103: copy the files of bind mounts to another site yourself, because
-        Proxmox's backups skip them too (tailmox help everyday)
+      Fix 103: mirror it to another site: tailmox replicate /srv/films
       Fix 104, 105: tailmox replicate 104 105 pve2"
     `);
     const [, mail, stick] = await sim.run("pve2", listReplicas);

@@ -138,8 +138,10 @@ test.each([
         const [join = "", setup = ""] = screen.split("What the cluster has, and what it lacks");
         expect(named(join, "if there is room for it:")).toEqual(replicated);
         expect(named(join, "Not protected by a replica:")).toEqual(none);
-        expect(named(join, "The replica of")).toEqual(partial);
-        expect(named(setup, "The replica of")).toEqual(partial);
+        // A bind mount gets a mirror instead.
+        const lacking = partial.filter((id) => rows[Number(id) - 100]?.[2] !== "bind-mount");
+        expect(named(join, "The replica of")).toEqual(lacking);
+        expect(named(setup, "The replica of")).toEqual(lacking);
         expect(named(setup, "Cannot replicate")).toEqual(none);
         const jobs = await sim.run("pve2", (cluster) => cluster.replication.jobs());
         expect(jobs.map(({ guest }) => guest).sort()).toEqual(replicated);

@@ -13,7 +13,7 @@ import { fakeHost } from "../../fake-host.ts";
 const VALUES = [
   ...[1, true, "pve1", "100", "10.0.0.1", "10.0.0.0/24", "02:00:00:00:00:01", "net0", "knet_ping"],
   ...["local:vm-100-disk-0", "tank/kept-100", "23:00-07:00", "device {}\n", "a".repeat(64)],
-  ...["2027-01-01T00:00:00Z", "auto-20270101-0000"],
+  ...["2027-01-01T00:00:00Z", "auto-20270101-0000", "a".repeat(10), "/srv/photos"],
 ];
 
 /** A value with all optional fields, in which each object has a field `later` that says where it is. */
