@@ -143,7 +143,7 @@ export function addCommand(
   }
   // The parser allows nothing after a list, so it reads "[VMID... NODE]" as one list.
   if (command.args !== undefined)
-    parser.arguments(command.args.replace(/\.\.\. \w+/, "...")).usage(`[options] ${command.args}`);
+    parser.arguments(command.args.replace(/\.\.\. [\w|]+/, "...")).usage(`[options] ${command.args}`);
   const names = Object.entries(command.flags).map(([name, [syntax, help, takes]]) => {
     const option = new Option(syntax, `${help}${formatDefault(takes)}`).hideHelp(help === "");
     parser.addOption(option);
