@@ -60,7 +60,7 @@ describe.each(["zfs", "thin"] as const)("on %s", (storage) => {
         ["pve3"],
         { mp0: placeholder("/films") },
       ]);
-      await sim.run("pve2", failback());
+      await sim.run("pve2", failback({ limitMbit: 50 }));
       expect([sim.runningOn("100"), mountsOf(sim, "pve1")]).toEqual([["pve1"], { mp0: FILMS }]);
     }));
 });
