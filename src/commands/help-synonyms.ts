@@ -72,6 +72,7 @@ export const SYNONYMS: Readonly<Record<string, string>> = {
   "replication stop": "remove replica",
   "lvm-thin": "local-lvm, thin pool, thin snapshot",
   "backups nightly": "backup-copies",
+  directories: "photos, mirror, virtiofs, replicate-directories",
   zfs: "pvesr",
   space: "free space, disk space, disk full, pool full, room",
   "protection test": "test failover, rehearse, rehearsal, drill",

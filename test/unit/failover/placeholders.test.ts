@@ -60,7 +60,9 @@ describe.each(["zfs", "thin"] as const)("on %s", (storage) => {
         ["pve3"],
         { mp0: placeholder("/films") },
       ]);
-      await sim.run("pve2", failback({ limitMbit: 50 }));
+      await typeCommand(sim, "pve3", "replicate 100 pve1 --rate 50mbit --yes");
+      await sim.wait(600_000);
+      await sim.run("pve2", failback());
       expect([sim.runningOn("100"), mountsOf(sim, "pve1")]).toEqual([["pve1"], { mp0: FILMS }]);
     }));
 });

@@ -203,7 +203,11 @@ test("a mount point that the backup omits takes no room, and one that it contain
       "--rootfs local-lvm:0.2998046875 --mp1 local-lvm:2,mp=/apps,acl=1,backup=1",
     );
     expect(lastWrites(sim, "pve2")).toEqual([saved[0], saved[2]]);
-    expect(placesOf(sim)).toEqual(["mp1 on local-lvm", "rootfs on local-lvm"]);
+    expect(placesOf(sim)).toEqual([
+      "mp0 on /mnt/tailmox-directories/empty",
+      "mp1 on local-lvm",
+      "rootfs on local-lvm",
+    ]);
     expect(said(sim)).toContain("without /films (966 GB)");
   }));
 

@@ -94,7 +94,7 @@ export const lastWrites = (sim: Simulator, name: string) =>
 /** The storage of each of its volumes, such as "rootfs on nas". */
 export const placesOf = (sim: Simulator) =>
   volumesOf(parseGuestConfig(configOf(sim).text))
-    .map(({ slot, storageId }) => `${slot} on ${storageId}`)
+    .map(({ slot, storageId, volid }) => `${slot} on ${storageId ?? volid}`)
     .sort();
 
 export const volidsOf = (sim: Simulator, name: string) => volidsOn(sim.node(name)).sort();

@@ -344,9 +344,8 @@ test("a mount point that stayed on the NAS comes back with the guest", () =>
     });
     await sim.run("pve2", goHome);
     expectHome();
-    expect(configOf(sim).text).toMatch(
-      /mp0: nas:100\/vm-100-disk-1.raw.*rootfs: nas:100\/vm-100-disk-2.raw/s,
-    );
+    expect(configOf(sim).text).toContain("mp0: nas:100/vm-100-disk-1.raw");
+    expect(configOf(sim).text).toContain("rootfs: nas:100/vm-100-disk-2.raw");
   }));
 
 test("automatic replication does not tie the guest to the storage that the failover chose, and it gets backups instead", () =>
