@@ -22,6 +22,7 @@ import type { GuestId, GuestSetup } from "../pve/guests/guest.ts";
 import type { PveNode } from "../pve/nodes.ts";
 import { needOf } from "../pve/traits/config-keys.ts";
 import { changeSettings, readAdjustments } from "../state/records/adjustments.ts";
+import type { Mirror } from "../state/records/mirrors.ts";
 import { deleteVolume, type MirrorVolume, mountVolume } from "../storage/mirrors/volumes.ts";
 import { cloneAt, filesPathOf, type MirrorName, mirrorName } from "../storage-tools/mirror-names.ts";
 import { listTree } from "../storage-tools/rsync/directories.ts";
@@ -135,18 +136,27 @@ export async function findUnused(cluster: Cluster, { node, volumes }: Store): Pr
 }
 
 /** Whether a clone has changes that its origin has not got. */
-export async function hasOwnChanges(node: PveNode, clone: MirrorVolume): Promise<boolean> {
+async function hasOwnChanges(node: PveNode, clone: MirrorVolume): Promise<boolean> {
   await mountVolume(node, clone, "mount");
   const [base, now] = await Promise.all([readBase(node, clone), listTree(filesOf(node, clone))]);
   return changedSince(base.entries, now.entries).length > 0;
 }
 
-/** The unused clones of a mirror that have nothing of their own. Any other one is saved data, which only the owner deletes. */
-export async function findReturned(cluster: Cluster, store: Store, id: string): Promise<MirrorVolume[]> {
-  const returned: MirrorVolume[] = [];
-  for (const clone of (await findUnused(cluster, store)).filter((one) => one.id === id))
-    if (!(await hasOwnChanges(store.node, clone))) returned.push(clone);
-  return returned;
+export interface UnusedClones {
+  /** They have nothing of their own. */
+  readonly returned: MirrorVolume[];
+  /** Only the owner deletes these. */
+  readonly saved: MirrorVolume[];
+}
+
+/** A clone that is on record as saved is not listed again, which would otherwise happen every hour. */
+export async function sortUnused(cluster: Cluster, store: Store, mirror: Mirror): Promise<UnusedClones> {
+  const unused: UnusedClones = { returned: [], saved: [] };
+  for (const clone of (await findUnused(cluster, store)).filter(({ id }) => id === mirror.id)) {
+    const isSaved = mirror.saved?.includes(filesPathOf(clone)) || (await hasOwnChanges(store.node, clone));
+    unused[isSaved ? "saved" : "returned"].push(clone);
+  }
+  return unused;
 }
 
 /** Gives the stopped guest of a test failover clones of its own. Returns the keys that it has got. */

@@ -16,7 +16,7 @@ import { choiceStep } from "../replication/leave-out.ts";
 import { isSameMirror } from "../state/records/mirrors.ts";
 import { REPLICATE_DIRECTORIES } from "../state/settings/keys.ts";
 import { deleteVolume } from "../storage/mirrors/volumes.ts";
-import { cloneAt, mirrorName, mountPointOf } from "../storage-tools/mirror-names.ts";
+import { cloneAt, filesPathOf, mirrorName, mountPointOf } from "../storage-tools/mirror-names.ts";
 import { deleteClone, findUnused, readUsers } from "./clones.ts";
 import { directoriesPart } from "./part.ts";
 import { readStore } from "./store.ts";
@@ -75,7 +75,7 @@ async function planForDirectory(cluster: Cluster, given: string, action: Directo
     )
     .map(
       ({ obstacle }) =>
-        `!! The mirror is going to match ${path} as it is now, although ${obstacle?.reason}. Its last version is kept for 8 days.`,
+        `!! The mirror is going to match ${path} as it is now (${obstacle?.reason}). Its last version is kept for 8 days.`,
     );
   const others = switchOn.length > 0 ? ["All other directories of guests are then mirrored too."] : [];
   return {
@@ -168,7 +168,13 @@ async function planRemovalOfClone(cluster: Cluster, path: string, name: string):
       name: "saved files",
       title: `permanently delete ${path} on ${node.name}`,
       usually: "usually 5 s",
-      do: () => deleteClone(node, clone).then(() => "deleted"),
+      async do() {
+        await deleteClone(node, clone);
+        await editMirrors(cluster, (all) =>
+          all.map((one) => ({ ...one, saved: one.saved?.filter((other) => other !== filesPathOf(clone)) })),
+        );
+        return "deleted";
+      },
     };
     return {
       title: "Plan",

@@ -107,7 +107,7 @@ const PATIENCE_MS = 3 * 3_600_000;
 const REPORTED_MS = 12 * 3_600_000;
 
 function problemsOf(mirror: Wanted): Problem[] {
-  const { node, path, target, guests, obstacle, last, found, shrunkMs } = mirror;
+  const { node, path, target, guests, obstacle, last, found, shrunkMs, saved = [] } = mirror;
   const about = {
     ...({ level: "danger", members: [node], subjects: [`file:${path}`] } as const),
     guests: guests.map(({ id }) => id),
@@ -120,10 +120,18 @@ function problemsOf(mirror: Wanted): Problem[] {
       why: "If you cannot explain that, it may be ransomware. The version from before is kept for 8 days.",
       fix: `to see the versions: tailmox restore ${quote(path)}`,
     });
+  if (saved.length > 0)
+    problems.push({
+      ...{ id: "directory-saved", ...about, level: "advice" },
+      what: `what guests wrote to ${path} during a failover has not come home, and is in ${listed(saved)} on ${target}`,
+      why: "It may exist nowhere else, and takes space in the pool until you delete it.",
+      fix: `copy the files that you need, and then: ${saved.map((one) => `tailmox replicate --remove ${one}`).join("; ")}`,
+    });
   const mayPass = obstacle?.code === "failed" || obstacle?.code === "busy";
   // A path that has never been a directory may be a file, or an optional mount. The guest's verdict names it.
   const isNoDirectory = obstacle?.code === "unmounted" && !found;
-  if (obstacle && !isNoDirectory && !(mayPass && isRecent(obstacle.sinceMs, clock.now(), PATIENCE_MS)))
+  const mayWait = mirror.isRequested || (mayPass && isRecent(obstacle.sinceMs, clock.now(), PATIENCE_MS));
+  if (obstacle && !isNoDirectory && !mayWait)
     problems.push({
       ...{ id: "directory-not-mirrored", ...about, dependsOn: [target] },
       what: `${path} on ${node} is not mirrored to ${target}: ${obstacle.reason}`,

@@ -17,7 +17,7 @@ import type { MirrorObstacle } from "../state/records/mirrors.ts";
 import { readSettings } from "../state/settings/settings.ts";
 import { withAdmission } from "../storage/admission/admission.ts";
 import { ownRate } from "../storage/admission/link.ts";
-import { deleteVolume, mountVolume, unmountVolume } from "../storage/mirrors/volumes.ts";
+import { mountVolume, unmountVolume } from "../storage/mirrors/volumes.ts";
 import { filesPathOf, type MirrorVersion, versionName, versionsOf } from "../storage-tools/mirror-names.ts";
 import { copyTree, linkFiles, listTree, type TreeCopy } from "../storage-tools/rsync/directories.ts";
 import {
@@ -31,7 +31,7 @@ import {
   missingIn,
   shown,
 } from "../storage-tools/rsync/listing.ts";
-import { findReturned } from "./clones.ts";
+import { deleteClone, sortUnused, type UnusedClones } from "./clones.ts";
 import { choosePool, claimRoom, noRoom, purposeOf, readSpaces } from "./space.ts";
 import { filesOf, isUnmounted, readBase, readStore, type Store, writeBase } from "./store.ts";
 import { updateMirror, type Wanted } from "./wanted.ts";
@@ -61,6 +61,7 @@ export async function makePass(
   );
   if (last && last.version === newest?.name && last.digest === listing.digest && !isCloned) {
     await updateMirror(cluster, mirror, () => ({ last: { ...last, checkedMs: atMs } }));
+    await tidyClones(cluster, mirror, given, await sortUnused(cluster, given, mirror));
     return "done";
   }
   const [nested] = listing.below;
@@ -74,8 +75,8 @@ export async function makePass(
     const [base, present] = await Promise.all([readBase(target, volume), listTree(filesOf(target, volume))]);
     const refusal = mirror.isRequested ? undefined : refusalOf(base.origin?.mount, base.entries, listing);
     if (refusal) return refusal;
-    const returned = await findReturned(cluster, store, id);
-    const basis = returned.at(-1);
+    const unused = await sortUnused(cluster, store, mirror);
+    const basis = unused.returned.at(-1);
     const sent = await send(cluster, mirror, store, {
       first,
       present: present.entries,
@@ -83,32 +84,43 @@ export async function makePass(
       basis: basis && filesPathOf(basis),
     });
     if (!sent) return "paused";
+    const lost = lostShare(base.entries, sent.listing.entries);
+    const hasShrunk = lost.share >= 0.5 && lost.count >= MANY_FILES && !mirror.isRequested;
+    // This comes first, because a pass that continues this one compares with the new base, and finds nothing lost.
+    if (lost.share >= UNUSUAL_SHARE || hasShrunk)
+      await updateMirror(cluster, mirror, () => ({
+        unusualAfter: newest?.serial,
+        ...(hasShrunk && { shrunkMs: sent.atMs }),
+      }));
     await writeBase(target, volume, { node, path, mount: listing.mount });
     await unmountVolume(target, volume);
-    const lost = lostShare(base.entries, sent.listing.entries);
     const version = nextVersion(
       versionsOf(id, store.volumes),
       sent.atMs,
       sent.busy.length > 0,
-      lost.share >= UNUSUAL_SHARE,
+      lost.share >= UNUSUAL_SHARE || (newest !== undefined && mirror.unusualAfter === newest.serial),
     );
     await volume.derive({ id, version });
-    const hasShrunk = lost.share >= 0.5 && lost.count >= MANY_FILES && !mirror.isRequested;
     const { digest, mount } = sent.listing;
     await updateMirror(cluster, mirror, () => ({
       ...(!version.isTorn && { last: { version: version.name, digest, mount, checkedMs: sent.atMs } }),
-      ...(hasShrunk && { shrunkMs: sent.atMs }),
+      unusualAfter: undefined,
     }));
     if (version.isTorn) return { code: "busy", reason: `${namesOf(sent.busy)} changed during every attempt` };
-    for (const clone of returned)
-      await routinely("its files are at home again, and in a newer version", () =>
-        deleteVolume(target, clone),
-      );
+    await tidyClones(cluster, mirror, store, unused);
     return "done";
   } finally {
     // The next pass uses a volume that has stayed mounted.
     await unmountVolume(target, volume).catch(() => undefined);
   }
+}
+
+/** Call this only while the newest version matches the directory. */
+async function tidyClones(cluster: Cluster, mirror: Wanted, { node }: Store, unused: UnusedClones) {
+  for (const clone of unused.returned)
+    await routinely("its files are at home again, and in a newer version", () => deleteClone(node, clone));
+  const saved = unused.saved.length > 0 ? unused.saved.map(filesPathOf) : undefined;
+  if (!Bun.deepEquals(saved, mirror.saved)) await updateMirror(cluster, mirror, () => ({ saved }));
 }
 
 /** Gives a new mirror its place, if all of it fits. */

@@ -35,6 +35,10 @@ const mirrorJson = z.object({
   last: z.object({ version: line, digest: line, mount: z.string(), checkedMs: z.number() }).optional(),
   /** When a pass has last found that most files were deleted or replaced. */
   shrunkMs: z.number().optional(),
+  /** The serial of the version that a pass has found to be followed by an unusual change. */
+  unusualAfter: z.number().optional(),
+  /** The paths of clones that no guest uses, and whose changes have not come home. */
+  saved: z.array(line).optional(),
   obstacle: obstacleJson.optional(),
   /** The owner has asked for a pass now, and accepts a directory that is empty or on another file system. */
   isRequested: z.boolean().optional(),
