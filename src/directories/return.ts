@@ -26,6 +26,7 @@ import {
   changedSince,
   directoriesWith,
   type Entries,
+  type Entry,
   filesIn,
   isCopy,
   missingIn,
@@ -78,6 +79,10 @@ export class Returning {
   private readonly setAside: string[] = [];
   /** The states of the clone of which the directory may have got files. */
   private readonly known: Entries[] = [];
+  /** Both sides before this run's first transfer. */
+  private first: { readonly clone: Entries; readonly home: Entries } | undefined;
+  /** How many files the owner knows to be set aside. */
+  private reported = 0;
 
   constructor(
     private readonly cluster: Cluster,
@@ -124,7 +129,7 @@ export class Returning {
         `${what.path} on ${to.name} lacks ${size(bytes - freeBytes)} for its new files`,
         "make room there, and run the same command again",
       );
-    return { base, now, mount: home.mount, isNew, directories: [...directories], bytes };
+    return { base, now, home, isNew, directories: [...directories], bytes };
   }
 
   /** Sends the changes so far. The guests may be running. */
@@ -132,12 +137,17 @@ export class Returning {
     const { cluster, from, to, what } = this;
     await mountVolume(from, (await readStore(cluster, from)).get(what.clone), "keep");
     const state = await this.compare();
-    const { base, now, isNew, directories, bytes } = state;
+    const { base, now, home, isNew, directories, bytes } = state;
     // Otherwise a run that continues this one would find most files at home, and not send the rest.
     if (isNew && base.origin) await forgetBase(from, what.clone);
     this.known.push(base.entries, now.entries);
     if (directories.length === 0) return state;
-    const setAside = `${timeStamp(clock.now())}-${this.setAside.length + 1}`;
+    this.first ??= { clone: now.entries, home: home.entries };
+    // rsync would overwrite what a killed run has set aside in the same minute.
+    const stamp = timeStamp(clock.now());
+    let number = this.setAside.length + 1;
+    while (home.entries.has(`${SET_ASIDE}/${stamp}-${number}`)) number += 1;
+    const setAside = `${stamp}-${number}`;
     this.setAside.push(setAside);
     let sentBytes = 0;
     const request = {
@@ -170,28 +180,59 @@ export class Returning {
     onProgress: (message: string) => void,
   ): Promise<string | undefined> {
     const { from, to, what } = this;
-    const { now, mount } = await this.send(limitMbit, onProgress);
+    const { now, home } = await this.send(limitMbit, onProgress);
     if ((await listTree(filesOf(from, what.clone))).digest !== now.digest)
       throw refusal(
         `a program on ${from.name} is writing to ${filesOf(from, what.clone).path}`,
         "end it, and run the same command again",
       );
-    await writeBase(from, what.clone, { node: to.name, path: what.path, mount, isReturned: true });
-    const home = { host: to, path: what.path };
-    const present = this.setAside.length > 0 ? await to.list(`${what.path}/${SET_ASIDE}`) : [];
+    await writeBase(from, what.clone, {
+      node: to.name,
+      path: what.path,
+      mount: home.mount,
+      isReturned: true,
+    });
+    const count = await this.tidySetAside(now.entries);
+    // Each guest of the directory finishes it, and one warning is enough.
+    const isNews = count > this.reported;
+    this.reported = count;
+    if (!isNews) return undefined;
+    return `${counted(count, "file")} that only ${to.name} had ${count === 1 ? "is" : "are"} set aside in ${what.path}/${SET_ASIDE}`;
+  }
+
+  /** The directories in SET_ASIDE that this failback has made, also in earlier runs. */
+  private async listSetAside(): Promise<string[]> {
+    const { to, what } = this;
+    const since = timeStamp(what.clone.version?.timeMs ?? 0);
+    const names = await to.list(`${what.path}/${SET_ASIDE}`);
+    return names.filter(
+      (name) => /^\d{8}-\d{4}-\d+$/.test(name) && (name > since || this.setAside.includes(name)),
+    );
+  }
+
+  /** Deletes the files that came from the clone, and counts the others. */
+  private async tidySetAside(last: Entries): Promise<number> {
+    const { to, what, first } = this;
+    // A file that a guest was writing during the first transfer has arrived in a state that no listing has.
+    const isInterim = (name: string, path: string, entry: Entry) =>
+      first !== undefined &&
+      !this.isInUse &&
+      this.setAside.indexOf(name) > 0 &&
+      last.get(path)?.changed !== first.clone.get(path)?.changed &&
+      !isCopy(entry, first.home.get(path));
     let count = 0;
-    for (const name of this.setAside.splice(0).filter((one) => present.includes(one))) {
+    for (const name of await this.listSetAside()) {
       const { entries } = await listTree({ host: to, path: `${what.path}/${SET_ASIDE}/${name}` });
       const files = filesIn(entries);
-      const known = files.filter(([path, entry]) => this.known.some((one) => isCopy(entry, one.get(path))));
-      await deleteSetAside(
-        home,
-        name,
-        known.map(([path]) => path),
+      const known = files.filter(
+        ([path, entry]) =>
+          this.known.some((one) => isCopy(entry, one.get(path))) || isInterim(name, path, entry),
       );
+      const paths = known.map(([path]) => path);
+      if (paths.length > 0 || files.length === 0)
+        await deleteSetAside({ host: to, path: what.path }, name, paths);
       count += files.length - known.length;
     }
-    if (count === 0) return undefined;
-    return `${counted(count, "file")} that only ${to.name} had ${count === 1 ? "is" : "are"} set aside in ${what.path}/${SET_ASIDE}`;
+    return count;
   }
 }

@@ -74,12 +74,13 @@ async function planReturn(
     sourcesOf(facts, target.name, settings).some(({ path }) => overlaps(path)),
   );
   const returning = new Returning(cluster, what, holder, target, others.length > 0);
-  const { bytes, base } = await returning.compare();
+  const { bytes, isNew, directories } = await returning.compare();
+  const extent = isNew ? "all files that it lacks" : "the files that have changed";
   const remarks = [
-    `${what.path} on ${target.name} gets the files that have changed (${size(bytes)}). If that replaces or deletes a file ` +
+    `${what.path} on ${target.name} gets ${extent} (${size(bytes)}). If that replaces or deletes a file ` +
       `that only ${target.name} has, the file is kept in ${what.path}/${SET_ASIDE}.`,
   ];
-  if (others.length > 0 && !base.origin?.isReturned)
+  if (others.length > 0 && directories.length > 0)
     remarks.push(
       `!! ${what.path} is also used by ${formatGuests(others.map(({ id }) => id))} on ${target.name}. In a subdirectory ` +
         `that has changed on both nodes, the files from ${holder.name} take the place of those.`,
