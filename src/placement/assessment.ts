@@ -82,6 +82,8 @@ export interface Adjustment {
   readonly mirrors?: readonly MirrorUse[];
   /** It lacks only directories whose first mirror is on its way. A failover still asks, but the owner has nothing to do. */
   readonly awaitsMirror?: true;
+  /** What ends the lack of a directory, if that is no choice of the owner. `summary` then names what is lacking. */
+  readonly until?: string;
 }
 
 /** What the guest starts without, such as "usb0", or with, such as "net0 on vmbr1". */
@@ -99,6 +101,8 @@ export interface LeftOutItem {
   readonly isChosen: boolean;
   /** It is a new disk or directory, which the next sync or the first mirror brings. */
   readonly isAwaited?: true;
+  /** What brings it instead of a sync, such as "it has failed back". */
+  readonly until?: string;
 }
 
 export interface Assessment {

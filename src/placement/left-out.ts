@@ -23,10 +23,14 @@ interface Taken {
 
 /** Adds the items to an adjustment that leaves out data or a script. What holds no data is a device, and the reverse. */
 export function withItems(facts: Facts, guest: GuestSetup, adjustment: Adjustment): Adjustment {
-  const { kind, key, value, code, summary } = adjustment;
+  const { kind, key, value, code, summary, until } = adjustment;
   if (kind !== "data" && kind !== "device" && kind !== "script") return adjustment;
-  // A mirror that is up to date leaves nothing out.
-  const mirrored = code === "not-synced" ? [] : (adjustment.mirrors ?? []).map(({ source }) => source.line);
+  if (until !== undefined)
+    return {
+      ...adjustment,
+      items: [{ id: key, name: summary.without ?? key, size: null, ...AWAITED, until }],
+    };
+  const mirrored = (adjustment.mirrors ?? []).map(({ source }) => source.line);
   const kept = [...(value?.split("\n") ?? []), ...mirrored];
   const lines = (nextSettings(guest).get(key) ?? "").split("\n").filter((line) => !kept.includes(line));
   const taken = lines.flatMap((line) =>

@@ -233,7 +233,9 @@ function judge(one: Case): Judgement {
     const without = `it would start without ${listed(lacking.map(formatItem))}`;
     if (adjustments.filter(needsConsent).every(({ awaitsMirror }) => awaitsMirror))
       return { state: "first-sync", label: "first mirror", detail: `${without} until that has arrived` };
-    const when = lacking.every(({ isAwaited }) => isAwaited) ? " until its next sync" : "";
+    const when = lacking.every(({ isAwaited }) => isAwaited)
+      ? ` until ${lacking[0]?.until ?? "its next sync"}`
+      : "";
     return { state: "partial", detail: [without + when, ...remarks].join("; "), fixes };
   }
   const exclusions = assessment.source.kind === "backup" ? one.own.exclusions : [];

@@ -3,15 +3,24 @@
 import { listed, longTime } from "../../format.ts";
 import { unix } from "../../host/unix-text.ts";
 import { needOf } from "../../pve/traits/config-keys.ts";
+import { REPLICATE_DIRECTORIES } from "../../state/settings/keys.ts";
+import { cloneAt } from "../../storage-tools/mirror-names.ts";
 import { type Adjustment, dataTimeOf, type Source } from "../assessment.ts";
-import { BEHIND_MS, findMirror, type MirrorUse, redirected, sourcesOf } from "../directories.ts";
+import {
+  BEHIND_MS,
+  type DirectorySource,
+  findMirror,
+  type MirrorUse,
+  redirected,
+  sourcesOf,
+} from "../directories.ts";
 import { isLeftOutByChoice } from "../left-out.ts";
 import type { Context } from "./context.ts";
 
 /** Call this after all other checks, because it replaces their adjustments. */
 export function useMirrors(context: Context, source: Source): void {
   const { cluster, guest, node, adjustments, settings } = context;
-  if (context.isPlanned || !node.mirrors?.length) return;
+  if (context.isPlanned) return;
   const route = { node: context.origin, target: node.name };
   for (const [key, sources] of Map.groupBy(sourcesOf(cluster, route.node, settings), ({ key }) => key)) {
     const omission = adjustments.get(key);
@@ -21,13 +30,34 @@ export function useMirrors(context: Context, source: Source): void {
     const uses = sources
       .filter(({ line, id }) => !kept.includes(line) && !isLeftOutByChoice(cluster, guest, id))
       .flatMap((one) => findMirror(cluster, route, node.mirrors ?? [], one) ?? []);
-    if (uses.length === 0) continue;
     const lines = (settings.get(key) ?? "").split("\n");
-    adjustments.set(key, withMirrors(omission, lines, uses, dataTimeOf(source) ?? 0));
+    const changed =
+      uses.length > 0
+        ? withMirrors(context, omission, lines, uses, dataTimeOf(source) ?? 0)
+        : withoutClones(context, omission, sources);
+    adjustments.set(key, changed);
   }
 }
 
+/** The node from which a guest has failed over gets the files of its clones only in the failback. */
+function withoutClones(
+  { cluster, node, origin }: Context,
+  omission: Adjustment,
+  sources: DirectorySource[],
+): Adjustment {
+  const paths = sources.flatMap(({ path }) => {
+    const inside = cloneAt(path);
+    const mirror = cluster.mirrors.find((one) => one.id === inside?.clone.id && one.node === node.name);
+    return mirror ? mirror.path + inside?.rest : [];
+  });
+  if (paths.length < sources.length) return omission;
+  const why = `the latest files of ${listed(paths)} are only on ${origin}`;
+  const lack = { summary: { without: listed(paths) }, until: "it has failed back" };
+  return { ...omission, ...lack, code: "not-synced", why, fix: `tailmox failback ${node.name}` };
+}
+
 function withMirrors(
+  { cluster }: Context,
   omission: Adjustment,
   lines: readonly string[],
   uses: MirrorUse[],
@@ -47,7 +77,10 @@ function withMirrors(
   if (behindMs > BEHIND_MS) {
     const why = `the mirror of ${paths} is ${longTime(behindMs)} older than the guest's disks`;
     const summary = { without: `the latest files in ${paths}` };
-    return { ...changed, code: "not-synced", summary, why, fix: "tailmox doctor says why it is not updated" };
+    const fix = cluster.settings.peek(REPLICATE_DIRECTORIES)
+      ? "tailmox doctor says why it is not updated"
+      : `tailmox config set ${REPLICATE_DIRECTORIES.key} on`;
+    return { ...changed, code: "not-synced", summary, why, fix, until: "the mirror is updated" };
   }
   const lacking = lines.filter((line) => !kept.includes(line) && !useOf(line));
   if (lacking.length > 0)
