@@ -3,7 +3,9 @@
 import { findHindrance } from "../../activity/read.ts";
 import { refuseFor } from "../../activity/rules.ts";
 import type { Cluster } from "../../cluster/cluster.ts";
+import { readClusterFacts } from "../../cluster/guests/cluster-facts.ts";
 import { utcTime } from "../../format.ts";
+import { sourcesOf } from "../../placement/directories.ts";
 import type { GuestSetup } from "../../pve/guests/guest.ts";
 import { jobsOf } from "../../pve/replication/jobs.ts";
 import {
@@ -18,6 +20,7 @@ import { readSavedConfig } from "../../state/records/saved-configs.ts";
 import type { DataSwitch } from "../../state/records/switches.ts";
 import { refusal } from "../../storage/driver.ts";
 import { ownVolumes } from "../../storage/names.ts";
+import { cloneAt } from "../../storage-tools/mirror-names.ts";
 import { savedVersion } from "../../versions/choose.ts";
 import { findCorrections } from "../../versions/outdated.ts";
 import { assertSwitchable, draftSwitch } from "../../versions/plan-switch.ts";
@@ -84,6 +87,12 @@ export async function findUndo(
     `!! ${guest.title} goes back to the data that it had on ${target} at about ${utcTime(source.endedMs ?? source.takenMs)} UTC. ` +
       `What it has written since its failover at ${utcTime(source.takenMs)} UTC leaves the guest, and is saved on ${target}.`,
     ...ofDisks,
+    ...sourcesOf(await readClusterFacts(here), guest.home, guest.settings)
+      .filter(({ path }) => cloneAt(path))
+      .map(
+        ({ key, path }) =>
+          `!! ${guest.title} gets the directory of ${key} as it is on ${target}. Its present files stay on ${guest.home}, in ${path}.`,
+      ),
     ...(keepsSnapshots(change) ? [] : formatSnapshots(guest, change, found)),
   ];
   return { change, remarks };

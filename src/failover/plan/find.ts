@@ -301,6 +301,9 @@ export function formatCandidates({
   const warn = ({ title }: GuestSetup, lines: readonly string[]) =>
     lines.map((line) => `!! ${title}: ${line}`);
   const from = (ms: number | undefined) => (ms === undefined ? "and needs no replica" : `from ${age(ms)}`);
+  // Each mirror has a line of its own.
+  const toName = (all: (typeof placed)[number]["adjustments"]) =>
+    all.filter(({ kind }) => kind !== "directory");
   const atBoot = placed.flatMap(({ guest, changes }) =>
     changes.some(({ key }) => key === "onboot") ? guest.id : [],
   );
@@ -319,20 +322,16 @@ export function formatCandidates({
         unknowns,
       }) => [
         `${guest.title}: starts on ${target} ${restore ? formatBackup(restore) : point ? `from ${describePoint(point)}` : from(ms)}` +
-          (adjustments.length > 0 ? `, ${formatAdjustments(adjustments)}` : ""),
+          (toName(adjustments).length > 0 ? `, ${formatAdjustments(toName(adjustments))}` : ""),
         ...warn(guest, [
-          ...new Set(
-            adjustments
-              .filter(({ kind }) => kind !== "directory")
-              .map((one) => `${formatAdjustments([one])}, because ${one.why}`),
-          ),
+          ...new Set(toName(adjustments).map((one) => `${formatAdjustments([one])}, because ${one.why}`)),
         ]),
         ...changes
           .filter(isPlaceholder)
           .map(({ key }) => `${guest.title}: ${key} is empty and read-only until the failback`),
         ...mirrorsOf({ adjustments }).map(
           ({ source, timeMs }) =>
-            `${guest.title}: the mirror of ${source.path} is ${formatOld(timeMs, clock.now())}`,
+            `${guest.title}: gets ${source.path} from a mirror that is ${formatOld(timeMs, clock.now())}`,
         ),
         ...formatCards(guest.title, target, cards),
         ...warn(guest, [...remarks, ...unknowns]),

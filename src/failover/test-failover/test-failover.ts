@@ -68,7 +68,7 @@ export const BOOT_MS = 180_000;
 
 export const CLONES_ARE_ISOLATED =
   "The clones have no network, no passed-through devices and no host directories. " +
-  "The guests and their replicas are not affected.";
+  "A mirrored bind mount is cloned too. The guests and their replicas are not affected.";
 
 interface CloneOptions {
   readonly waitMs: number;
