@@ -23,7 +23,7 @@ export async function readFootprint(
   const inPools = await driver.footprint(cluster, node, measureWithinMs);
   return inOrder([
     ...inPools,
-    ...(await mirrorFootprint(cluster, node)),
+    ...(await mirrorFootprint(cluster, node, measureWithinMs)),
     ...(await archiveFootprint(cluster, node)),
   ]);
 }

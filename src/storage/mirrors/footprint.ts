@@ -6,25 +6,37 @@ import { quote } from "../../host/ssh.ts";
 import type { PveNode } from "../../pve/nodes.ts";
 import type { Mirror } from "../../state/records/mirrors.ts";
 import { filesPathOf, mirrorName } from "../../storage-tools/mirror-names.ts";
-import { advice, summed } from "../advice.ts";
+import { advice, summed, withFreed } from "../advice.ts";
 import { driver } from "../disks.ts";
 import type { FootprintAdvice, FootprintItem } from "../footprint.ts";
 import type { MirrorVolume } from "./volumes.ts";
 
-export async function mirrorFootprint(cluster: Cluster, node: PveNode): Promise<FootprintItem[]> {
+export async function mirrorFootprint(
+  cluster: Cluster,
+  node: PveNode,
+  measureWithinMs?: number,
+): Promise<FootprintItem[]> {
   const { storages, mirrors } = await readClusterFacts(cluster.here);
-  const volumes = (await driver.mirrorPools(node, storages)).flatMap((pool) => pool.volumes);
+  const pools = await driver.mirrorPools(node, storages);
+  const volumes = pools.flatMap((pool) => pool.volumes);
+  const nameOf = (volume: MirrorVolume) => `${volume.pool}/${mirrorName(volume)}`;
   const parts = volumes.map((volume) => {
     const mirror = mirrors.find(({ id, target }) => id === volume.id && target === node.name);
     const bytes = volume.version ? 0 : (mirror?.found?.bytes ?? 0);
     return {
       advice: adviceFor(volume, mirror),
-      name: `${volume.pool}/${mirrorName(volume)}`,
+      name: nameOf(volume),
       bytes,
       isHeld: false,
     };
   });
-  return summed(parts);
+  const items = summed(parts);
+  if (measureWithinMs === undefined) return items;
+  const sets = items.map(({ names }) => volumes.filter((one) => names.includes(nameOf(one))));
+  return withFreed(items, async () => {
+    const found = await Promise.all(pools.map((pool) => pool.measure(sets, measureWithinMs)));
+    return sets.map((_, index) => found.reduce((sum, bytes) => sum + (bytes[index] ?? 0), 0));
+  });
 }
 
 function adviceFor(volume: MirrorVolume, mirror: Mirror | undefined): FootprintAdvice {

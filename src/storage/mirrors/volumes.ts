@@ -25,6 +25,8 @@ export interface MirrorPool {
   readonly name: string;
   readonly volumes: readonly MirrorVolume[];
   create(id: string, bytes: number): Promise<void>;
+  /** What deleting each set of volumes would free in this pool. */
+  measure(sets: readonly (readonly MirrorVolume[])[], withinMs: number): Promise<number[]>;
 }
 
 export function findVolume(pools: readonly MirrorPool[], name: MirrorName): MirrorVolume | undefined {

@@ -5,6 +5,7 @@ import { createLv, removeLvs, setLvActive, snapshotLvs } from "../../storage-too
 import { mirrorName, parseMirrorName } from "../../storage-tools/mirror-names.ts";
 import { THIN_PREFIX } from "../../storage-tools/volume-names.ts";
 import type { MirrorPool, MirrorVolume } from "../mirrors/volumes.ts";
+import { freedByLvs } from "./freed.ts";
 import { readThin } from "./pools.ts";
 
 export async function thinMirrorPools(node: PveNode): Promise<MirrorPool[]> {
@@ -18,6 +19,12 @@ export async function thinMirrorPools(node: PveNode): Promise<MirrorPool[]> {
       name,
       create: (mirror, sizeBytes) =>
         createLv(node, pool, { name: mirrorName({ id: mirror }), as: "scratch", sizeBytes }),
+      measure: (sets, withinMs) =>
+        freedByLvs(
+          node,
+          sets.map((set) => own.filter((lv) => set.some((one) => mirrorName(one) === lv.name))),
+          withinMs,
+        ),
       volumes: own.flatMap((lv): MirrorVolume | [] => {
         const parsed = parseMirrorName(lv.name);
         if (!parsed) return [];

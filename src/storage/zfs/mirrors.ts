@@ -4,7 +4,9 @@ import type { Section } from "../../pve/files/section-file.ts";
 import { isAvailableOn, zfsPoolOf } from "../../pve/guests/storage.ts";
 import type { PveNode } from "../../pve/nodes.ts";
 import { type MirrorName, mirrorName, parseMirrorName } from "../../storage-tools/mirror-names.ts";
+import type { Datasets } from "../../storage-tools/zfs/datasets.ts";
 import type { MirrorPool, MirrorVolume } from "../mirrors/volumes.ts";
+import { freedByNames } from "./freed.ts";
 
 /** ZFS wants a multiple of a volume's block size. */
 const UNIT_BYTES = 2 ** 20;
@@ -16,8 +18,8 @@ export async function zfsMirrorPools(node: PveNode, storages: readonly Section[]
   ];
   const all = pools.length > 0 ? await zfs.names(pools) : [];
   const own = all.filter((name) => parseMirrorName(basename(name)));
-  const datasets = own.length > 0 ? [...(await zfs.selected(own)).values()] : [];
-  const names = datasets.flatMap(({ name, snapshots }) => [
+  const datasets: Datasets = own.length > 0 ? await zfs.selected(own) : new Map();
+  const names = [...datasets.values()].flatMap(({ name, snapshots }) => [
     name,
     ...snapshots.map((one) => `${name}@${one.name}`),
   ]);
@@ -29,6 +31,12 @@ export async function zfsMirrorPools(node: PveNode, storages: readonly Section[]
       return {
         name: pool,
         create: (id, bytes) => zfs.createVolume(nameOf({ id }), Math.ceil(bytes / UNIT_BYTES) * UNIT_BYTES),
+        measure: (sets) =>
+          freedByNames(
+            node,
+            datasets,
+            sets.map((set) => set.map(nameOf)),
+          ),
         volumes: names.flatMap((name): MirrorVolume | [] => {
           const parsed = dirname(name) === pool ? parseMirrorName(basename(name)) : undefined;
           if (!parsed) return [];
