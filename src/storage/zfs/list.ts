@@ -1,5 +1,6 @@
 /** Translates datasets and snapshots into the terms of ../driver.ts. */
 
+import { dirname } from "node:path/posix";
 import type { Reader } from "../../host/host.ts";
 import { otherPoolsOf } from "../../pve/guests/storage.ts";
 import { KEPT_MS } from "../../space/churn.ts";
@@ -76,10 +77,11 @@ function describe(volume: string, snapshot: Pick<Snapshot, "name" | "guid">, tim
   return { ...common, kind: "other" };
 }
 
-export async function readPools(node: Reader): Promise<Map<string, PoolSpace>> {
+/** A dataset without any guest counts only if one of `volumes` is meant to be in it, such as the first mirror. */
+export async function readPools(node: Reader, volumes: readonly string[]): Promise<Map<string, PoolSpace>> {
   const result = await node.run(SPACE_PROBE.argv, { timeoutMs: 60_000 });
   if (result.exitCode !== 0) throw storageFailure(node.name, SPACE_PROBE.argv, result);
-  return parseSpace(result.stdout);
+  return new Map([...parseSpace(result.stdout), ...parseSpace(result.stdout, volumes.map(dirname))]);
 }
 
 /** The pools of those of these storages' datasets that exist. It reads no volume, so it names no guests. */

@@ -43,6 +43,14 @@ test.each([
   }),
 );
 
+test("once their node has left, the mirrors go to another one, even if its pool has no guest", () =>
+  withMirror(async (sim) => {
+    await leave(sim, "pve2");
+    await sim.applySettings();
+    await sim.wait(600_000);
+    expect(mirrorsOn(sim, "pve3")).toHaveLength(1);
+  }));
+
 test("a guest keeps its files on the clone after its former node is removed, its own has left, and that has rebooted", () =>
   withMirror(async (sim) => {
     await sim.crash("pve1");
