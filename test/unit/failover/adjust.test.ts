@@ -61,6 +61,7 @@ function rehearse(sim: Simulator, options: Partial<FailoverOptions> = {}) {
   );
 }
 
+const PLACEHOLDER = "/mnt/tailmox-directories/empty,mp=/films,replicate=0,ro=1,shared=1";
 const USB = "usb0: host=1a86:7523";
 const SKIPPED = "scsi1: local-zfs:vm-100-disk-1,replicate=0,size=1G";
 const CLOUD_INIT = "ide2: local-zfs:vm-100-cloudinit,media=cdrom";
@@ -77,7 +78,7 @@ describe.each<[string, string, Partial<FailoverOptions>, string | undefined, str
     "missing-data",
     undefined,
   ],
-  ["a bind mount", "mp0: /mnt/films,mp=/films,replicate=0", RISK, "missing-data", undefined],
+  ["a bind mount", "mp0: /mnt/films,mp=/films,replicate=0", RISK, "missing-data", PLACEHOLDER],
   ["a hookscript", "hookscript: local:snippets/hook.sh", RISK, "missing-data", undefined],
   ["a snippet", `cicustom: user=local:snippets/user.yaml\n${CLOUD_INIT}`, RISK, "missing-data", undefined],
   [

@@ -23,7 +23,7 @@ function mountsOf(sim: Simulator, name: string) {
 
 async function failOverWith(sim: Simulator, config: string, replicas = ["pve2"]): Promise<void> {
   sim.node("pve1").write("/srv/films/one.mkv", "a film");
-  await sim.addGuest("100", { kind: "ct", replicas, config });
+  await sim.addGuest("100", { kind: "ct", replicas, config, schedule: "*/15" });
   await sim.crash("pve1");
   await sim.run("pve2", failover(RISK));
 }
@@ -31,7 +31,7 @@ async function failOverWith(sim: Simulator, config: string, replicas = ["pve2"])
 describe.each(["zfs", "thin"] as const)("on %s", (storage) => {
   test("the placeholder is no data, hinders neither a test nor a migration, and ends with the failback", () =>
     simulate({ nodes: 3, storage }, async (sim) => {
-      await failOverWith(sim, `mp0: ${FILMS}\n`);
+      await failOverWith(sim, `mp0: ${FILMS}\n`, ["pve3", "pve2"]);
       expect([sim.runningOn("100"), mountsOf(sim, "pve2")]).toEqual([
         ["pve2"],
         { mp0: placeholder("/films") },
@@ -51,8 +51,6 @@ describe.each(["zfs", "thin"] as const)("on %s", (storage) => {
       ]);
 
       sim.node("pve3").trees.edit(EMPTY_DIRECTORY, (editor, path) => editor.remove(path));
-      await typeCommand(sim, "pve2", "replicate 100 pve3 --rate 50mbit --yes");
-      await sim.wait(600_000);
       expect(await typeCommand(sim, "pve2", "migrate 100 pve3 --yes")).toEqual(
         expect.objectContaining({ exitCode: 0 }),
       );
@@ -60,8 +58,7 @@ describe.each(["zfs", "thin"] as const)("on %s", (storage) => {
         ["pve3"],
         { mp0: placeholder("/films") },
       ]);
-      await typeCommand(sim, "pve3", "replicate 100 pve1 --rate 50mbit --yes");
-      await sim.wait(600_000);
+      await sim.wait(1_200_000);
       await sim.run("pve2", failback());
       expect([sim.runningOn("100"), mountsOf(sim, "pve1")]).toEqual([["pve1"], { mp0: FILMS }]);
     }));
