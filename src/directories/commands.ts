@@ -13,7 +13,7 @@ import { nextSettings } from "../pve/guests/config.ts";
 import { syncNode } from "../pve/publish-address.ts";
 import { onlineNodes } from "../quorum/splits/online.ts";
 import { choiceStep } from "../replication/leave-out.ts";
-import { isSameMirror } from "../state/records/mirrors.ts";
+import { hasLostFiles, isSameMirror } from "../state/records/mirrors.ts";
 import { REPLICATE_DIRECTORIES } from "../state/settings/keys.ts";
 import { deleteVolume } from "../storage/mirrors/volumes.ts";
 import { cloneAt, filesPathOf, mirrorName, mountPointOf } from "../storage-tools/mirror-names.ts";
@@ -70,9 +70,7 @@ async function planForDirectory(cluster: Cluster, given: string, action: Directo
     : await settingSteps(cluster, [[REPLICATE_DIRECTORIES, "on"]], []);
   const nodes = [...new Set(uses.map(({ guest }) => guest.home))];
   const doubts = facts.mirrors
-    .filter(
-      (one) => one.path === path && (one.obstacle?.code === "emptied" || one.obstacle?.code === "unmounted"),
-    )
+    .filter((one) => one.path === path && hasLostFiles(one.obstacle))
     .map(
       ({ obstacle }) =>
         `!! The mirror is going to match ${path} as it is now (${obstacle?.reason}). Its last version is kept for 8 days.`,

@@ -3,6 +3,7 @@
 import { isRecent } from "../ages.ts";
 import { contains } from "../placement/directories.ts";
 import { isWithin } from "../state/records/initial-syncs.ts";
+import { hasLostFiles } from "../state/records/mirrors.ts";
 import { REPLICATE_WINDOW } from "../state/settings/keys.ts";
 import type { Settings } from "../state/settings/settings.ts";
 import type { Wanted } from "./wanted.ts";
@@ -16,7 +17,10 @@ const NO_PLACE_PAUSE_MS = 24 * 3_600_000;
 export function outerOf(mirror: Wanted, all: readonly Wanted[]): Wanted | undefined {
   // A directory that has a mirror of its own keeps that up to date for as long as the outer one is not.
   const serves = ({ pool, last, obstacle }: Wanted) =>
-    pool !== undefined && obstacle === undefined && (last !== undefined || mirror.pool === undefined);
+    pool !== undefined &&
+    // The files of the inner directory have gone too, so a new mirror of it would start its guests without them.
+    (obstacle === undefined || hasLostFiles(obstacle)) &&
+    (last !== undefined || mirror.pool === undefined);
   return all.find((one) => contains(one, mirror) && serves(one));
 }
 

@@ -13,13 +13,19 @@ import { routinely } from "../host/unattended.ts";
 import { holdStill } from "../pve/guests/quiesce.ts";
 import { UNUSUAL_SHARE } from "../space/churn.ts";
 import { roomBefore } from "../space/limits.ts";
-import type { MirrorObstacle } from "../state/records/mirrors.ts";
+import { acceptsLoss, type MirrorObstacle } from "../state/records/mirrors.ts";
 import { readSettings } from "../state/settings/settings.ts";
 import { withAdmission } from "../storage/admission/admission.ts";
 import { ownRate } from "../storage/admission/link.ts";
 import { mountVolume, unmountVolume } from "../storage/mirrors/volumes.ts";
 import { filesPathOf, type MirrorVersion, versionName, versionsOf } from "../storage-tools/mirror-names.ts";
-import { copyTree, linkFiles, listTree, type TreeCopy } from "../storage-tools/rsync/directories.ts";
+import {
+  assertArrived,
+  copyTree,
+  linkFiles,
+  listTree,
+  type TreeCopy,
+} from "../storage-tools/rsync/directories.ts";
 import {
   bytesOf,
   changedSince,
@@ -73,7 +79,9 @@ export async function makePass(
   await mountVolume(target, volume, newest ? "mount" : "format");
   try {
     const [base, present] = await Promise.all([readBase(target, volume), listTree(filesOf(target, volume))]);
-    const refusal = mirror.isRequested ? undefined : refusalOf(base.origin?.mount, base.entries, listing);
+    const refusal = acceptsLoss(mirror)
+      ? undefined
+      : (whyUnmounted(base.origin?.mount, listing) ?? whyEmptied(base.entries, listing));
     if (refusal) return refusal;
     const unused = await sortUnused(cluster, store, mirror);
     const basis = unused.returned.at(-1);
@@ -84,8 +92,9 @@ export async function makePass(
       basis: basis && filesPathOf(basis),
     });
     if (!sent) return "paused";
+    if (sent.busy.length === 0) await assertArrived(filesOf(target, volume), sent.listing.entries);
     const lost = lostShare(base.entries, sent.listing.entries);
-    const hasShrunk = lost.share >= 0.5 && lost.count >= MANY_FILES && !mirror.isRequested;
+    const hasShrunk = lost.share >= 0.5 && lost.count >= MANY_FILES && !acceptsLoss(mirror);
     // This comes first, because a pass that continues this one compares with the new base, and finds nothing lost.
     if (lost.share >= UNUSUAL_SHARE || hasShrunk)
       await updateMirror(cluster, mirror, () => ({
@@ -153,9 +162,13 @@ async function withVolume(
   return readStore(cluster, store.node);
 }
 
-function refusalOf(mount: string | undefined, before: Entries, now: Listing): Setback | undefined {
-  if (mount !== undefined && isUnmounted(mount, now.mount))
-    return { code: "unmounted", reason: `nothing is mounted on ${mount}` };
+/** `mount` is the mount point of the directory's file system at an earlier time. */
+export function whyUnmounted(mount: string | undefined, now: Listing): Setback | undefined {
+  if (mount === undefined || !isUnmounted(mount, now.mount)) return undefined;
+  return { code: "unmounted", reason: `nothing is mounted on ${mount}` };
+}
+
+function whyEmptied(before: Entries, now: Listing): Setback | undefined {
   const files = filesIn(before);
   const isMuch = files.length >= MANY_FILES || bytesOf(files) >= MANY_BYTES;
   if (!isMuch || filesIn(now.entries).length > 0) return undefined;

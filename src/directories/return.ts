@@ -20,7 +20,13 @@ import { withAdmission } from "../storage/admission/admission.ts";
 import { readFileSystem } from "../storage/file-system.ts";
 import { mountVolume } from "../storage/mirrors/volumes.ts";
 import { cloneAt, type MirrorName, mirrorName } from "../storage-tools/mirror-names.ts";
-import { copyTree, deleteSetAside, listTree, SET_ASIDE } from "../storage-tools/rsync/directories.ts";
+import {
+  assertArrived,
+  copyTree,
+  deleteSetAside,
+  listTree,
+  SET_ASIDE,
+} from "../storage-tools/rsync/directories.ts";
 import {
   bytesOf,
   changedSince,
@@ -180,12 +186,16 @@ export class Returning {
     onProgress: (message: string) => void,
   ): Promise<string | undefined> {
     const { from, to, what } = this;
-    const { now, home } = await this.send(limitMbit, onProgress);
+    const { now, home, directories } = await this.send(limitMbit, onProgress);
     if ((await listTree(filesOf(from, what.clone))).digest !== now.digest)
       throw refusal(
         `a program on ${from.name} is writing to ${filesOf(from, what.clone).path}`,
         "end it, and run the same command again",
       );
+    const sent = new Set(directories);
+    const wanted = filesIn(now.entries).filter((entry) => sent.has(directoriesWith([entry])[0] ?? ""));
+    // A guest that has stayed at home may have changed them again.
+    if (wanted.length > 0 && !this.isInUse) await assertArrived({ host: to, path: what.path }, wanted);
     await writeBase(from, what.clone, {
       node: to.name,
       path: what.path,

@@ -4,7 +4,7 @@ import type { Cluster } from "../cluster/cluster.ts";
 import { readClusterFacts } from "../cluster/guests/cluster-facts.ts";
 import { backingOfPath } from "../cluster/storages/locate.ts";
 import { dueAmong } from "../directories/due.ts";
-import { makePass, type Setback } from "../directories/pass.ts";
+import { makePass, type Setback, whyUnmounted } from "../directories/pass.ts";
 import { choosePool, inOrderOfClaims } from "../directories/space.ts";
 import { readStore } from "../directories/store.ts";
 import { findWanted, updateMirror, type Wanted } from "../directories/wanted.ts";
@@ -16,7 +16,7 @@ import type { PveNode } from "../pve/nodes.ts";
 import { hasCurrentFiles } from "../quorum/splits/current-files.ts";
 import { onlineNode } from "../quorum/splits/online.ts";
 import { isWithin } from "../state/records/initial-syncs.ts";
-import { isSameMirror } from "../state/records/mirrors.ts";
+import { acceptsLoss, isSameMirror } from "../state/records/mirrors.ts";
 import { REPLICATE_DIRECTORIES, REPLICATE_WINDOW } from "../state/settings/keys.ts";
 import { readSettings } from "../state/settings/settings.ts";
 import { listTree } from "../storage-tools/rsync/directories.ts";
@@ -107,6 +107,9 @@ async function measureAndPass(
   if (mirror.pool === undefined && (await isOnBothNodes(cluster, mirror, target))) return "done";
   const atMs = clock.now();
   const listing = await listTree({ host: cluster.here, path: mirror.path });
+  // The record keeps the former file system, by which the directories inside this one are found.
+  const refusal = acceptsLoss(mirror) ? undefined : whyUnmounted(mirror.found?.mount, listing);
+  if (refusal) return refusal;
   await updateMirror(cluster, mirror, () => ({ found: summaryOf(listing) }));
   // Its size decides when its turn comes.
   if (!mirror.found) return "paused";

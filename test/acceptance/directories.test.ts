@@ -144,6 +144,7 @@ async function unmountDisk(hosts: DefaultHosts): Promise<void> {
   await passHour(hosts);
 
   expect(await newest()).toBe(before);
+  expect((await sh(hosts, "second", "lvs -o name")).match(/tailmox-dir-\w+ /g)).toHaveLength(2);
   const findings = await show(
     hosts,
     "first",

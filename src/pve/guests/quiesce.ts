@@ -120,7 +120,7 @@ function quiesce(
   });
   const [path, sha1] = [configPath(guest, node.name), Bun.SHA1.hash(bytesOf(text), "hex")];
   const input = JSON.stringify({ path, sha1, ...request, fuse: usesFuse(guest) });
-  const change = { what: `take snapshots of guest ${id}`, undo: "see tailmox help replication" };
+  const change = { what: `let guest ${id} stand still for ${holder}`, undo: "see tailmox help replication" };
   return node.change(change, async (writer) => {
     if ((await writer.text(SCRIPT)) !== QUIESCE) await writer.write(SCRIPT, QUIESCE, 0o600);
     const result = await writer.run(argv, { input, timeoutMs: 1_000 * (limitS + 2 * RELEASE_S) });

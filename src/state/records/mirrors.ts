@@ -40,10 +40,20 @@ const mirrorJson = z.object({
   /** The paths of clones that no guest uses, and whose changes have not come home. */
   saved: z.array(line).optional(),
   obstacle: obstacleJson.optional(),
-  /** The owner has asked for a pass now, and accepts a directory that is empty or on another file system. */
+  /** The owner has asked for a pass now. See `acceptsLoss`. */
   isRequested: z.boolean().optional(),
 });
 export type Mirror = z.output<typeof mirrorJson>;
+
+/** Whether the directory is no longer what its mirror has. Only the owner can say that this is intended. */
+export function hasLostFiles(obstacle: MirrorObstacle | undefined): boolean {
+  return obstacle?.code === "unmounted" || obstacle?.code === "emptied";
+}
+
+/** The plan of a request warns of lost files only if they were known then. */
+export function acceptsLoss({ isRequested, obstacle }: Mirror): boolean {
+  return isRequested === true && hasLostFiles(obstacle);
+}
 
 export function isSameMirror(one: Pick<Mirror, "id" | "target">, other: Pick<Mirror, "id" | "target">) {
   return one.id === other.id && one.target === other.target;

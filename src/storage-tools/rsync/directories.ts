@@ -8,7 +8,7 @@ import { runOrThrow } from "../../host/run.ts";
 import { unreached } from "../../host/ssh.ts";
 import { converse, feed, outputOf, watchTransfer } from "../pipe.ts";
 import script from "./directory.sh" with { type: "text" };
-import { type Listing, parseListing } from "./listing.ts";
+import { type Entry, type Listing, parseListing, shown } from "./listing.ts";
 import sendScript from "./send-archive.sh" with { type: "text" };
 
 /** A directory on a node. */
@@ -134,6 +134,16 @@ export async function copyTree(copy: TreeCopy): Promise<boolean> {
       if (names) await writer.remove(list);
     }
   });
+}
+
+/** Looks for each entry after a copy. Times are not compared, because a file system may round them. Throws E_COPY_FAILED. */
+export async function assertArrived(place: Place, wanted: Iterable<readonly [string, Entry]>): Promise<void> {
+  const { entries } = await listTree(place);
+  for (const [path, { type, bytes }] of wanted) {
+    const there = entries.get(path);
+    if (there?.type !== type || (type === "f" && there.bytes !== bytes))
+      throw failure(place, { exitCode: 1, stderr: `${JSON.stringify(shown(path))} has not arrived` });
+  }
 }
 
 /** Gives files a second name. A pair that fails is left out, and the next copy sends that file. */
