@@ -28,7 +28,7 @@ export interface Listing {
 
 /** Takes what directory.sh prints. Returns undefined if that is incomplete. */
 export function parseListing(compressed: Uint8Array): Listing | undefined {
-  const raw = Buffer.from(Bun.gunzipSync(Uint8Array.from(compressed)).buffer);
+  const raw = unpacked(compressed);
   const [mount, below, ...records] = raw.toString("latin1").split("\0");
   const entries = new Map<string, Entry>();
   for (const record of records.slice(0, -1)) {
@@ -39,6 +39,14 @@ export function parseListing(compressed: Uint8Array): Listing | undefined {
   if (mount === undefined || below === undefined || !entries.has("")) return undefined;
   const digest = Bun.SHA256.hash(raw, "hex").slice(0, 32);
   return { mount: shown(mount), below: shown(below).split("\n").filter(Boolean), entries, digest };
+}
+
+function unpacked(compressed: Uint8Array): Buffer {
+  try {
+    return Buffer.from(Bun.gunzipSync(Uint8Array.from(compressed)).buffer);
+  } catch {
+    return Buffer.alloc(0);
+  }
 }
 
 const FIELDS = /^(\w) (\d+) (-?[\d.]+) (-?[\d.]+) (\d+) /;
