@@ -93,7 +93,7 @@ async function attempt(cluster: Cluster, mirror: Wanted, target: PveNode, mustSt
       outcome === "done"
         ? undefined
         : obstacle?.code === outcome.code
-          ? obstacle
+          ? { ...obstacle, ...(outcome.code === "failed" && outcome) }
           : { ...outcome, sinceMs: atMs },
   }));
 }

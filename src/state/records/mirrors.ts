@@ -13,7 +13,7 @@ export const MIRRORS_UNIT = "tailmox-directories.service";
 const obstacleJson = z.object({
   /** With "busy", files were written all the time, so the last pass has given only a torn version. */
   code: z.enum(["no-room", "unmounted", "emptied", "unsuitable", "busy", "failed"]).catch("failed"),
-  /** The first reason that was given, so that an alert does not vary. */
+  /** The first reason that was given, so that an alert does not vary. With "failed", it is the latest one. */
   reason: line,
   sinceMs: z.number(),
 });
