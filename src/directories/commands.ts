@@ -110,8 +110,9 @@ function requestStep(cluster: Cluster, nodes: readonly string[], path: string): 
 
 async function planRemoval(cluster: Cluster, path: string, choices: readonly Step[]): Promise<Plan> {
   const saved = cloneAt(path)?.clone;
-  if (saved) return planRemovalOfClone(cluster, path, mirrorName(saved));
   const mirrors = (await readClusterFacts(cluster.here)).mirrors.filter((one) => one.path === path);
+  // A clone may have a mirror on a third node, which then goes first.
+  if (saved && mirrors.length === 0) return planRemovalOfClone(cluster, path, mirrorName(saved));
   if (mirrors.length === 0) throw unknown(path);
   const steps: Step[] = [...choices];
   const { members } = await cluster.config();

@@ -123,7 +123,7 @@ function problemsOf(mirror: Wanted): Problem[] {
   if (saved.length > 0)
     problems.push({
       ...{ id: "directory-saved", ...about, level: "advice" },
-      what: `what guests wrote to ${path} during a failover has not come home, and is in ${listed(saved)} on ${target}`,
+      what: `what guests wrote to ${path} during a failover may not have come home, and is in ${listed(saved)} on ${target}`,
       why: "It may exist nowhere else, and takes space in the pool until you delete it.",
       fix: `copy the files that you need, and then: ${saved.map((one) => `tailmox replicate --remove ${one}`).join("; ")}`,
     });

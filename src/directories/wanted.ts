@@ -30,7 +30,15 @@ export async function findWanted(cluster: Cluster, node: string): Promise<Wanted
   ]);
   const uses = guests.flatMap((guest) => {
     const sources = sourcesOf(facts, node, nextSettings(guest));
-    const target = sources.length > 0 ? targetOf(facts, [...members.keys()], guest) : undefined;
+    // The order of the jobs changes with each failover, and a new target would need all files again.
+    const hasMirror = (name: string) =>
+      facts.mirrors.some(
+        (one) =>
+          one.target === name && one.last && sources.some(({ path }) => one.id === mirrorId(node, path)),
+      );
+    const rankOf = (name: string) =>
+      sources.some(({ path }) => isOnWayHome(adjustments, guest, path, name)) ? 2 : Number(!hasMirror(name));
+    const target = sources.length > 0 ? targetOf(facts, [...members.keys()], guest, rankOf) : undefined;
     if (target === undefined) return [];
     return sources
       .filter((source) => needsMirror(facts, guest, source, target))
@@ -51,8 +59,13 @@ export async function findWanted(cluster: Cluster, node: string): Promise<Wanted
   );
 }
 
-/** A guest can use a mirror only on the node where it starts. */
-function targetOf(facts: ClusterFacts, nodes: readonly string[], guest: GuestSetup): string | undefined {
+/** A guest can use a mirror only on the node where it starts. Among its replicas, the lowest rank wins. */
+function targetOf(
+  facts: ClusterFacts,
+  nodes: readonly string[],
+  guest: GuestSetup,
+  rankOf: (node: string) => number,
+): string | undefined {
   if (isSet(guest, "template") || isTestVmid(guest.id) || guest.settings.get("lock") === "create")
     return undefined;
   const offsite = nodes.filter(
@@ -60,7 +73,8 @@ function targetOf(facts: ClusterFacts, nodes: readonly string[], guest: GuestSet
   );
   const replicas = jobsOf(facts, guest.id)
     .filter(({ isBeingRemoved, target }) => !isBeingRemoved && target !== guest.home)
-    .map(({ target }) => target);
+    .map(({ target }) => target)
+    .sort((a, b) => rankOf(a) - rankOf(b));
   const copy = facts.backupCopies.find((one) => one.guest === guest.id && one.from === guest.home);
   const chosen = replicas.find((one) => offsite.includes(one)) ?? copy?.to ?? replicas[0];
   if (chosen !== undefined) return chosen;
