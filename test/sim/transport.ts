@@ -17,6 +17,7 @@ import {
   RUN_LVM,
   THIN_BLOCKS,
 } from "../../src/storage-tools/lvm/programs.ts";
+import { MIRRORS_PATH } from "../../src/storage-tools/mirror-names.ts";
 import { isInPve } from "./database.ts";
 import { FAULT_TEXT, faults, resultOf } from "./faults.ts";
 import { passesFirewall } from "./firewall.ts";
@@ -206,6 +207,8 @@ export function transportOf(
   const changeFile = async (verb: string, path: string, text: string | undefined) => {
     await onFiles(path, (node) => {
       record(`${node.name}: ${verb} ${path}`);
+      // A listener may have cut the power, and the write must then not land in the empty mount point.
+      if (!node.isOn && path.startsWith(`${MIRRORS_PATH}/`)) return;
       node.write(path, text);
       if (path.endsWith(".sh")) replaceProgram(node, path);
     });
