@@ -296,7 +296,8 @@ export function formatCandidates({
   unchosen,
   routers = [],
   byHa,
-}: Omit<Candidates, "earlier" | "owners">): string[] {
+  isTest = false,
+}: Omit<Candidates, "earlier" | "owners"> & { readonly isTest?: boolean }): string[] {
   const age = (ms: number) => `a replica that is ${formatOld(ms, clock.now())}`;
   const warn = ({ title }: GuestSetup, lines: readonly string[]) =>
     lines.map((line) => `!! ${title}: ${line}`);
@@ -324,10 +325,15 @@ export function formatCandidates({
         `${guest.title}: starts on ${target} ${restore ? formatBackup(restore) : point ? `from ${describePoint(point)}` : from(ms)}` +
           (toName(adjustments).length > 0 ? `, ${formatAdjustments(toName(adjustments))}` : ""),
         ...warn(guest, [
-          ...new Set(toName(adjustments).map((one) => `${formatAdjustments([one])}, because ${one.why}`)),
+          ...new Set(
+            toName(adjustments)
+              // Setup tests the failover while the first mirrors are still on their way.
+              .filter(({ awaitsMirror }) => !(isTest && awaitsMirror))
+              .map((one) => `${formatAdjustments([one])}, because ${one.why}`),
+          ),
         ]),
         ...changes
-          .filter(isPlaceholder)
+          .filter((one) => !isTest && isPlaceholder(one))
           .map(({ key }) => `${guest.title}: ${key} is empty and read-only until the failback`),
         ...mirrorsOf({ adjustments }).map(
           ({ source, timeMs }) =>

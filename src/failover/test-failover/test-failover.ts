@@ -121,6 +121,7 @@ export async function testFailovers(
       placed: testable,
       left,
       byHa: [],
+      isTest: true,
       routers,
       unchosen: skippedGuests(options, facts, own),
     }),

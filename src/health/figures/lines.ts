@@ -85,10 +85,10 @@ function remarkLines(guests: readonly GuestFigures[]): string[] {
 }
 
 function leftOutLines(guests: readonly GuestFigures[]): string[] {
-  const parts = guests.flatMap(({ guest, state, detail, leftOut }) =>
-    // The table has said what a guest lacks that is incomplete, or that waits for its first mirror.
+  const parts = guests.flatMap(({ guest, state, leftOut }) =>
+    // The table has said what a guest in the state "partial" lacks.
     (leftOut ?? []).flatMap(({ name, isData }) =>
-      isData && (state === "partial" || detail.includes(name)) ? [] : `${name} of ${guest}`,
+      isData && state === "partial" ? [] : `${name} of ${guest}`,
     ),
   );
   return parts.length === 0 ? [] : paragraph(`A failover leaves out ${some(parts)}.`);

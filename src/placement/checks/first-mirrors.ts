@@ -30,7 +30,8 @@ export function withFirstMirrors(context: Context, adjustment: Adjustment): Adju
       items: items.map((item) => (item.isChosen ? item : { ...item, isAwaited: true })),
     };
   const advice = mirrorAdvice((wanted.find((one) => !awaited.includes(one)) ?? first).path);
-  return fix.includes(advice) ? adjustment : { ...adjustment, fix: `${advice}. Or, ${fix}` };
+  // The plan of the replica has given that advice for a bind mount.
+  return code === "bind-mount" ? adjustment : { ...adjustment, fix: `${advice}. Or, ${fix}` };
 }
 
 /** A directory is on record from its first pass on, and a guest with several replicas has its mirrors on only one node. */

@@ -24,7 +24,7 @@ function withMirror(body: (sim: Simulator) => Promise<void>): Promise<void> {
 }
 
 const leave = (sim: Simulator, name: string) =>
-  sim.run(name, (cluster, ui) => leaveCluster(cluster, OPTIONS, ui));
+  sim.run(name, (cluster, ui) => leaveCluster(cluster, { ...OPTIONS, acceptRisks: [] }, ui));
 const mirrorsOn = (sim: Simulator, name: string) =>
   [...sim.node(name).volumes.keys()].filter((one) => one.includes("tailmox-dir-"));
 
@@ -55,7 +55,7 @@ test("a guest keeps its files on the clone after its former node is removed, its
   withMirror(async (sim) => {
     await sim.crash("pve1");
     await sim.run("pve2", failover());
-    const removal = { ...OPTIONS, acceptRisks: ["lose-unreplicated"], node: "pve1", plane: undefined };
+    const removal = { ...OPTIONS, acceptRisks: [], node: "pve1", plane: undefined };
     await sim.run("pve2", (cluster, ui) => removeFromCluster(cluster, removal, ui));
     expect(sim.output.join("\n")).toContain("They stay on pve2, and guests that run on them keep working");
     await sim.wait(600_000);

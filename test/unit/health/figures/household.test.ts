@@ -4,6 +4,7 @@ import { expect, test } from "bun:test";
 import type { Figures } from "../../../../src/health/figures/schema.ts";
 import { headlineOf } from "../../../../src/monitor/page/headline.ts";
 import { readVersions } from "../../../../src/versions/list.ts";
+import { typeCommand } from "../../../released/command-line.ts";
 import { runAdvice } from "../../../sim/advice.ts";
 import { overwrite } from "../../../sim/guest-writes.ts";
 import { thinPoolOn, usageOf } from "../../../sim/thin-pools.ts";
@@ -24,6 +25,11 @@ test(
       await passDays(3, 1e9);
       await runAdvice(sim, "qm snapshot 101 before-update", "pve1");
       await passDays(1, 1e9);
+      expect((await dashboardOn(sim, "pve2")).summary.protected).toBe(6);
+      // Without its mirror, the guest counts only after the owner's choice.
+      await typeCommand(sim, "pve1", "config set replicate-directories off --yes");
+      await typeCommand(sim, "pve1", "replicate --remove /mnt/hdd/pictures --yes");
+      await chooseToLeaveOut(sim, ["103"], true);
       expect(headlineOf((await dashboardOn(sim, "pve2")).view)).toMatchObject({
         level: "danger",
         headline: "5 of 6 guests are protected",
@@ -117,7 +123,7 @@ test(
     household(
       homeWith([...GUESTS.slice(0, 4), withFuse("a"), withFuse("b")], 250),
       async ({ sim, passDays }) => {
-        await chooseToLeaveOut(sim, ["103"]);
+        await typeCommand(sim, "pve1", "replicate --leave-out /mnt/hdd/pictures --yes");
         const page = await dashboardOn(sim, "pve1");
         expect(page.view.findings.filter(({ level }) => level !== "advice")).toEqual([]);
         expect(headlineOf(page.view)).toMatchObject({

@@ -11,8 +11,6 @@ import { chooseToLeaveOut, commonVerdict } from "./views.ts";
 
 /** The guests that lack data at the other site after nothing but Enter. */
 const INCOMPLETE: Readonly<Record<string, number>> = {
-  "mapped-users": 4,
-  "media-on-a-second-disk": 6,
   "one-big-data-pool": 4,
 };
 
