@@ -160,7 +160,7 @@ function fixFor({ code }: MirrorObstacle, path: string, node: string, target: st
 }
 
 /** Lists the directories with their sizes, and the room for them. */
-export async function previewMirrors(cluster: Cluster): Promise<string[]> {
+async function previewMirrors(cluster: Cluster): Promise<string[]> {
   const lines = [...(await cluster.config()).members.keys()].map(async (name) => {
     const wanted = await findWanted(cluster, name);
     const node = wanted.length > 0 && (await cluster.isOnline(name)) && (await cluster.node(name));

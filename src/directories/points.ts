@@ -123,7 +123,7 @@ export function chooseVersion(histories: readonly History[], path: string, word 
   });
 }
 
-export interface Shown {
+interface Shown {
   readonly history: History;
   readonly version: MirrorVersion;
 }

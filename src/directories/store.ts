@@ -49,7 +49,7 @@ const originJson = z.object({
   /** A failback has made that directory match the listing, and its guests may have changed it since. */
   isReturned: z.boolean().optional(),
 });
-export type Origin = z.output<typeof originJson>;
+type Origin = z.output<typeof originJson>;
 
 const originFile = (name: MirrorName) => `${mountPointOf(name)}/origin.json`;
 const listingFile = (name: MirrorName) => `${mountPointOf(name)}/listing.gz`;

@@ -7,7 +7,7 @@ import { costOf, inOrder } from "../storage/advice.ts";
 import { archiveFootprint } from "../storage/archives/footprint.ts";
 import { driver } from "../storage/disks.ts";
 import type { FootprintItem } from "../storage/footprint.ts";
-import { mirrorFootprint } from "../storage/mirrors/footprint.ts";
+import { mirrorFootprint } from "../storage/mirror-footprint.ts";
 import { isThin, poolOf, shownName } from "../storage-tools/volume-names.ts";
 import { shortPoolsOf } from "./checks/space.ts";
 import type { Finding } from "./finding.ts";

@@ -3,28 +3,22 @@
  * when none of them writes, so all are shut down before the first one migrates, and they follow each other at once.
  */
 
-import { endMigration, takeFromHa } from "../activity/pauses.ts";
 import type { Cluster } from "../cluster/cluster.ts";
 import { readClusterFacts } from "../cluster/guests/cluster-facts.ts";
 import { leftOutOn } from "../cluster/guests/left-out.ts";
 import { readUsers } from "../directories/clones.ts";
 import { findReturns, type Return, Returning } from "../directories/return.ts";
 import { readStore } from "../directories/store.ts";
-import { obstacleOf, UserError } from "../errors.ts";
+import { UserError } from "../errors.ts";
 import { formatGuests, size } from "../format.ts";
-import { clock } from "../host/clock.ts";
 import { sourcesOf } from "../placement/directories.ts";
-import { readOwner } from "../pve/files/pve-files.ts";
 import type { GuestSetup } from "../pve/guests/guest.ts";
 import type { PveNode } from "../pve/nodes.ts";
 import { onlineNodes } from "../quorum/splits/online.ts";
 import type { AdjustmentRecord } from "../state/records/adjustments.ts";
-import { migrationState, writeMigrationRecord } from "../state/records/migration.ts";
 import { mirrorName } from "../storage-tools/mirror-names.ts";
 import { SET_ASIDE } from "../storage-tools/rsync/directories.ts";
-import type { Migration } from "./plan.ts";
 import { refusal } from "./refusals.ts";
-import { shutDown } from "./shutdown.ts";
 
 export interface DirectoryReturn {
   readonly returning: Returning;
@@ -97,7 +91,7 @@ async function findHolder(cluster: Cluster, guest: GuestSetup, { clone, path }: 
 }
 
 /** Returns the guests that share a clone with a running guest that is not going to move, each with its refusal. */
-export async function findSplitGroups(
+export async function findSplitGroups<Migration extends Sharing>(
   cluster: Cluster,
   migrations: readonly Migration[],
 ): Promise<Map<Migration, UserError>> {
@@ -125,7 +119,11 @@ export async function findSplitGroups(
   return refused;
 }
 
-type Sharing = Pick<Migration, "directories">;
+/** What matters here of a migration. */
+interface Sharing {
+  readonly guest: GuestSetup;
+  readonly directories?: readonly DirectoryReturn[];
+}
 
 export function shares(one: Sharing, other: Sharing): boolean {
   return (one.directories ?? []).some((directory) => other.directories?.includes(directory));
@@ -142,72 +140,3 @@ export function withGroupsTogether<T extends Sharing>(all: readonly T[]): T[] {
   return [...ordered];
 }
 
-/**
- * Shuts down the guests of the migration's directories, and sends the rest of their files. `all` are the migrations of the
- * same plan. Returns the warnings for the owner.
- */
-export async function returnDirectories(
-  cluster: Cluster,
-  migration: Migration,
-  all: readonly Migration[],
-  {
-    limitMbit,
-    isFailback,
-  }: { readonly limitMbit: number | undefined; readonly isFailback?: boolean | undefined },
-  onProgress: (message: string) => void,
-): Promise<string[]> {
-  const returns = (migration.directories ?? []).map(({ returning }) => returning);
-  if (returns.length === 0) return [];
-  const running: Migration[] = [];
-  for (const one of await stillAway(cluster, migration, all))
-    if (await cluster.guests.isRunning(one.source, one.guest)) running.push(one);
-  if (running.length > 0) for (const one of returns) await one.send(limitMbit, onProgress);
-  // Guests stop in the reverse of their boot order.
-  for (const one of running.toReversed()) {
-    const { guest, source, target, way } = one;
-    if (way === "off")
-      throw refusal(guest, "it has been started since the plan", "run the same command again");
-    const earlier = await cluster.state(migrationState(guest.id)).read();
-    const record = { from: source.name, to: target.name, way, startedMs: clock.now(), isFailback };
-    await writeMigrationRecord(cluster.here, guest.id, {
-      ...earlier,
-      schemaVersion: 1,
-      ...record,
-      haState: guest.ha ?? earlier?.haState,
-    });
-    await takeFromHa(cluster, [guest]);
-    await shutDown(cluster, one, (message) => onProgress(`${guest.title}: ${message}`));
-  }
-  const warnings: string[] = [];
-  for (const one of returns) warnings.push(...[(await one.finish(limitMbit, onProgress)) ?? []].flat());
-  return warnings;
-}
-
-/** After a failure, the guests that were shut down for a migration's directories continue where they are. */
-export async function restartSharers(
-  cluster: Cluster,
-  migration: Migration,
-  all: readonly Migration[],
-): Promise<void> {
-  for (const { guest, source, way } of await stillAway(cluster, migration, all))
-    await obstacleOf(async () => {
-      const record = await cluster.state(migrationState(guest.id)).read();
-      if (way === "off" || !record || record.handover) return;
-      // A guest that has not yet obeyed its shutdown keeps its record.
-      if (await cluster.guests.isRunning(source, guest)) return;
-      await cluster.guests.start(source, guest);
-      await endMigration(cluster, guest.id);
-    });
-}
-
-/** The migrations that share a directory with this one, itself included, whose guests have not left its clone. */
-async function stillAway(
-  cluster: Cluster,
-  migration: Migration,
-  all: readonly Migration[],
-): Promise<Migration[]> {
-  const away: Migration[] = [];
-  for (const one of all.filter((other) => shares(migration, other) && other.guest.home !== other.target.name))
-    if ((await readOwner(cluster.here, one.guest.id)) === one.source.name) away.push(one);
-  return away;
-}

@@ -7,6 +7,8 @@
  *   tailmox-dir-ID.live-v7-20270108-140500   a writable clone of a version, for the guests that have failed over
  */
 
+import { TEST_INFIX } from "./volume-names.ts";
+
 export const MIRROR_PREFIX = "tailmox-dir-";
 
 export function mirrorId(node: string, path: string): string {
@@ -28,13 +30,13 @@ export interface MirrorVersion {
 export function versionName({ serial, timeMs, isTorn, isUnusual }: Omit<MirrorVersion, "name">): string {
   const stamp = new Date(timeMs)
     .toISOString()
-    .replace(/[-:]|\..*/g, "")
+    .replace(/[-:]|\.\d+Z/g, "")
     .replace("T", "-");
   return `v${serial}-${stamp}${isTorn ? "-torn" : ""}${isUnusual ? "-unusual" : ""}`;
 }
 
 /** A "view" shows a restore point, and a test is named after the VMID of its guest. */
-export type CloneUse = "live" | "view" | `${number}-rehearsal`;
+type CloneUse = "live" | "view" | `${number}-rehearsal`;
 
 export interface MirrorName {
   readonly id: string;
@@ -46,8 +48,7 @@ export function mirrorName({ id, version, use }: MirrorName): string {
   return `${MIRROR_PREFIX}${id}${version ? `.${use ? `${use}-` : ""}${version.name}` : ""}`;
 }
 
-const NAME =
-  /^tailmox-dir-([\da-f]{10})(?:[.@](?:(live|view)-|(\d+)-rehearsal-)?(v(\d+)-(\d{8}-\d{6})(-torn)?(-unusual)?))?$/;
+const NAME = new RegExp(String.raw`^tailmox-dir-([\da-f]{10})(?:[.@](?:(live|view)-|(\d+)${TEST_INFIX})?(v(\d+)-(\d{8}-\d{6})(-torn)?(-unusual)?))?$`);
 
 export function parseMirrorName(text: string): MirrorName | undefined {
   const [, id, word, tested, name, serial, stamp = "", torn, unusual] = NAME.exec(text) ?? [];
@@ -84,7 +85,7 @@ export function filesPathOf(name: MirrorName): string {
 
 /** The clone that a path is in, and the rest of the path, which is empty or begins with a slash. */
 export function cloneAt(path: string): { readonly clone: MirrorName; readonly rest: string } | undefined {
-  const [, name, rest = ""] = new RegExp(`^${MIRRORS_PATH}/([^/]+)/files(/.*)?$`, "s").exec(path) ?? [];
+  const [, name, rest = ""] = new RegExp(`^${MIRRORS_PATH}/([^/]+)/files(/[^]*)?$`).exec(path) ?? [];
   const clone = name === undefined ? undefined : parseMirrorName(MIRROR_PREFIX + name);
   return clone && { clone, rest };
 }

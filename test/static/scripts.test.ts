@@ -24,7 +24,8 @@ const shellcheck = await ensureShellcheck();
 
 test.each([...SHELL, ...PACKAGING])("%s passes shellcheck", async (file) => {
   const exclude = EXCLUDED[file] ? [`--exclude=${EXCLUDED[file]}`] : [];
-  const result = await run([shellcheck, "--norc", "-s", "sh", "-f", "gcc", ...exclude, file], {
+  const shell = (await read(file)).startsWith("# shellcheck shell=bash\n") ? "bash" : "sh";
+  const result = await run([shellcheck, "--norc", "-s", shell, "-f", "gcc", ...exclude, file], {
     cwd: projectDir,
   });
   expect(result).toMatchObject({ exitCode: 0, stdout: "", stderr: "" });

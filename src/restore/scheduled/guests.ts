@@ -26,9 +26,9 @@ import type { UsedSnapshot } from "../../storage/driver.ts";
 import { pointOf } from "../../storage/driver.ts";
 import { hasIndependentSnapshots, ownVolumes } from "../../storage/names.ts";
 import { guestOfDisk, isThin, withoutThin } from "../../storage-tools/volume-names.ts";
+import { isDue } from "../../versions/retention.ts";
 import { outsidePoints } from "../../versions/untouched.ts";
 import { type Circumstances, circumstancesOf, systemVolume, wantsPoints, whyNoPoints } from "./eligible.ts";
-import { isDue } from "../../versions/retention.ts";
 
 /** `ha` is not read, and is always undefined. */
 export interface PointGuest extends GuestSetup, Circumstances {

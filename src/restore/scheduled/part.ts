@@ -31,11 +31,11 @@ import { BACKUP_COPIES, KEEP_DELETED, RESTORE_POINTS } from "../../state/setting
 import type { Retention } from "../../state/settings/retention.ts";
 import type { Settings } from "../../state/settings/settings.ts";
 import { propertiesOn } from "../../storage/properties.ts";
+import { LENGTHS, surplusOf } from "../../versions/retention.ts";
 import { type Duties, readDuties, retentionIn } from "./duties.ts";
 import { doesWithoutPoints, wantsPoints, whyNoDriver, whyNoPoints } from "./eligible.ts";
 import { describeExpired, listExpired } from "./expiry.ts";
 import { type PointGuest, readGuests } from "./guests.ts";
-import { LENGTHS, surplusOf } from "../../versions/retention.ts";
 import { adviceOn, problemOf, readSpaceDuty } from "./troubles.ts";
 
 export const POINTS_JOB: ScheduledUnit = {

@@ -14,10 +14,10 @@ import type { Retention } from "../../state/settings/retention.ts";
 import { driver } from "../../storage/disks.ts";
 import { pointOf } from "../../storage/driver.ts";
 import { hasIndependentSnapshots } from "../../storage/names.ts";
+import { isDue, surplusOf, totalOf } from "../../versions/retention.ts";
 import { wantsPoints } from "./eligible.ts";
 import { type PointGuest, readAgain, type ScheduledPoint } from "./guests.ts";
 import { guestObstacle, IS_BUSY } from "./obstacles.ts";
-import { isDue, surplusOf, totalOf } from "../../versions/retention.ts";
 
 /** Returns why the rest has to wait, if it does. */
 export async function prune(cluster: Cluster, known: PointGuest, retention: Retention | undefined) {

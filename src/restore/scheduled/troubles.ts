@@ -14,9 +14,9 @@ import { POINTS_STATE, POINTS_UNIT, type Trouble } from "../../state/records/res
 import type { Retention } from "../../state/settings/retention.ts";
 import { driver, type Run } from "../../storage/disks.ts";
 import { pointOf } from "../../storage/driver.ts";
+import { LENGTHS } from "../../versions/retention.ts";
 import { doesWithoutPoints, wantsPoints, whyBlocked, whyNoPoints } from "./eligible.ts";
 import type { PointGuest } from "./guests.ts";
-import { LENGTHS } from "../../versions/retention.ts";
 
 /** Each attempt writes to /etc/pve, or adds a failed task to Proxmox's list. */
 export const POINT_RETRIES: Retries = { file: POINTS_STATE, pauseMs: () => 30 * 60_000 };

@@ -49,6 +49,18 @@ export const GUEST_FILES: readonly Installed[] = [
     removedBy: "Whatever deletes the volume. The empty directory stays.",
   },
   {
+    names: ["DIRECTORY/.tailmox-set-aside"],
+    purpose: "The files that a [failback](../howto/directories.md#in-a-failback) has replaced or deleted, and that only this node had",
+    createdBy: "`failback`",
+    removedBy: "Only you",
+  },
+  {
+    names: ["DIRECTORY/.tailmox-partial"],
+    purpose: "The part of a file that has arrived, in its folder of a mirror or of a guest's directory",
+    createdBy: "A pass or a failback that is interrupted",
+    removedBy: "The next one",
+  },
+  {
     names: ["/mnt/tailmox-directories/empty"],
     purpose: "A container that fails over without a mount point gets this directory in its place, read-only",
     createdBy: "That failover, and then `tailmox-config.service` on the other nodes",

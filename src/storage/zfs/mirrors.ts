@@ -41,11 +41,12 @@ export async function zfsMirrorPools(node: PveNode, storages: readonly Section[]
           const parsed = dirname(name) === pool ? parseMirrorName(basename(name)) : undefined;
           if (!parsed) return [];
           const [dataset = "", snapshot] = name.split("@");
+          const deletion = `zfs destroy -r ${quote(dataset)}`;
           return {
             ...parsed,
             pool,
             device: `/dev/zvol/${name}`,
-            removal: `zfs destroy -r ${quote(dataset)}`,
+            removal: deletion,
             activate: async () => undefined,
             derive: (next) => (next.use ? zfs.clone(name, nameOf(next)) : zfs.snapshot(nameOf(next))),
             remove: () => (snapshot ? zfs.destroySnapshots(dataset, [snapshot]) : zfs.destroy(name)),

@@ -2,8 +2,8 @@ import { expect, test } from "bun:test";
 import { parseSections } from "../../../src/pve/files/section-file.ts";
 import { setupOf } from "../../../src/pve/guests/guest.ts";
 import { whyNoPoints } from "../../../src/restore/scheduled/eligible.ts";
-import { isDue, surplusOf } from "../../../src/versions/retention.ts";
 import { KEEP_DELETED, RESTORE_POINTS } from "../../../src/state/settings/keys.ts";
+import { isDue, surplusOf } from "../../../src/versions/retention.ts";
 
 function retention(text: string) {
   const value = RESTORE_POINTS.schema.parse(text);

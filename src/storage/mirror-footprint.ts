@@ -1,15 +1,15 @@
 /** The mirrors of directories in a node's pools, and how the owner frees them. */
 
-import type { Cluster } from "../../cluster/cluster.ts";
-import { readClusterFacts } from "../../cluster/guests/cluster-facts.ts";
-import { quote } from "../../host/ssh.ts";
-import type { PveNode } from "../../pve/nodes.ts";
-import type { Mirror } from "../../state/records/mirrors.ts";
-import { filesPathOf, mirrorName } from "../../storage-tools/mirror-names.ts";
-import { advice, summed, withFreed } from "../advice.ts";
-import { driver } from "../disks.ts";
-import type { FootprintAdvice, FootprintItem } from "../footprint.ts";
-import type { MirrorVolume } from "./volumes.ts";
+import type { Cluster } from "../cluster/cluster.ts";
+import { readClusterFacts } from "../cluster/guests/cluster-facts.ts";
+import { quote } from "../host/ssh.ts";
+import type { PveNode } from "../pve/nodes.ts";
+import type { Mirror } from "../state/records/mirrors.ts";
+import { filesPathOf, mirrorName } from "../storage-tools/mirror-names.ts";
+import { advice, summed, withFreed } from "./advice.ts";
+import { driver } from "./disks.ts";
+import type { FootprintAdvice, FootprintItem } from "./footprint.ts";
+import type { MirrorVolume } from "./mirrors/volumes.ts";
 
 export async function mirrorFootprint(
   cluster: Cluster,
@@ -44,15 +44,12 @@ function adviceFor(volume: MirrorVolume, mirror: Mirror | undefined): FootprintA
   if (volume.use === "live") {
     const path = filesPathOf(volume);
     const what = `the files of ${directory} as guests have used them after a failover, in ${path}`;
-    return advice(
-      "saved",
-      what,
-      "delete them permanently, once no guest uses them",
-      `tailmox replicate --remove ${path}`,
-    );
+    const deletion = `tailmox replicate --remove ${path}`;
+    return advice("saved", what, "delete them permanently, once no guest uses them", deletion);
   }
   if (!mirror)
     return advice("former-replica", `the mirror of ${directory}`, "delete it permanently", volume.removal);
+  const deletion = `tailmox replicate --remove ${quote(mirror.path)}`;
   return volume.use === "view"
     ? advice(
         "mount",
@@ -63,7 +60,6 @@ function adviceFor(volume: MirrorVolume, mirror: Mirror | undefined): FootprintA
     : advice(
         "replica",
         `the mirror of ${directory}, with its points`,
-        "delete it",
-        `tailmox replicate --remove ${quote(mirror.path)}`,
+        "delete it", deletion,
       );
 }
