@@ -234,14 +234,18 @@ export class Returning {
     for (const name of await this.listSetAside()) {
       const { entries } = await listTree({ host: to, path: `${what.path}/${SET_ASIDE}/${name}` });
       const files = filesIn(entries);
-      const known = files.filter(
-        ([path, entry]) =>
-          this.known.some((one) => isCopy(entry, one.get(path))) || isInterim(name, path, entry),
-      );
-      const paths = known.map(([path]) => path);
+      const isKnown = ([path, entry]: [string, Entry]) =>
+        this.known.some((one) => isCopy(entry, one.get(path))) || isInterim(name, path, entry);
+      const unsent = files.filter((one) => !isKnown(one));
+      // A write-ahead log is of no use without its database, so a replaced file stays beside an unsent one.
+      const folders = new Set(directoriesWith(unsent));
+      const paths = files.flatMap((one) => {
+        const isNeeded = last.has(one[0]) && folders.has(directoriesWith([one])[0] ?? "");
+        return isKnown(one) && !isNeeded ? [one[0]] : [];
+      });
       if (paths.length > 0 || files.length === 0)
         await deleteSetAside({ host: to, path: what.path }, name, paths);
-      count += files.length - known.length;
+      count += unsent.length;
     }
     return count;
   }

@@ -74,12 +74,17 @@ async function planReturn(
     `${what.path} on ${target.name} gets ${extent} (${size(bytes)}). If that replaces or deletes a file ` +
       `that only ${target.name} has, the file is kept in ${what.path}/${SET_ASIDE}.`,
   ];
+  const sharers = users.get(mirrorName(what.clone)) ?? [];
+  if (sharers.length > 1)
+    remarks.push(
+      `${what.path} is shared by ${formatGuests(sharers.map(({ id }) => id))}, which are all shut down before the first one moves.`,
+    );
   if (others.length > 0 && directories.length > 0)
     remarks.push(
       `!! ${what.path} is also used by ${formatGuests(others.map(({ id }) => id))} on ${target.name}. In a subdirectory ` +
         `that has changed on both nodes, the files from ${holder.name} take the place of those.`,
     );
-  return { returning, holder: holder.name, users: users.get(mirrorName(what.clone)) ?? [], remarks };
+  return { returning, holder: holder.name, users: sharers, remarks };
 }
 
 /** A guest that has been moved without tailmox is no longer where its clone is. */
@@ -139,4 +144,3 @@ export function withGroupsTogether<T extends Sharing>(all: readonly T[]): T[] {
   for (const one of all) if (!ordered.has(one)) add(one);
   return [...ordered];
 }
-
