@@ -6,12 +6,15 @@
 import { afterAll, beforeAll, expect, test } from "bun:test";
 import { basename } from "node:path/posix";
 import { startWholeMachine, type WholeMachine } from "../../lab/whole/machine.ts";
+import { mountClone } from "../../src/directories/clones.ts";
+import { filesOf, readStore } from "../../src/directories/store.ts";
 import { setupOf } from "../../src/pve/guests/guest.ts";
 import { disksWithAllPoints } from "../../src/space/decide.ts";
 import { LIST_LIMITS } from "../../src/space/limits.ts";
 import { ARCHIVES_PATH, COPIES_PATH } from "../../src/state/records/backup-copies.ts";
 import { driver } from "../../src/storage/disks.ts";
 import type { MountedVolume } from "../../src/storage/driver.ts";
+import { deleteVolume, mountVolume, unmountVolume } from "../../src/storage/mirrors/volumes.ts";
 import { savedName } from "../../src/storage/names.ts";
 import { isArchiveVolume, planArchiveVolume } from "../../src/storage/thin/archive-volume.ts";
 import { POOL_STATUS, poolTroubles, repairPool, whyUnusable } from "../../src/storage-tools/lvm/health.ts";
@@ -19,7 +22,14 @@ import { finishActivation, whyInactive } from "../../src/storage-tools/lvm/inact
 import { findLv, listThin } from "../../src/storage-tools/lvm/list.ts";
 import { removeLvs } from "../../src/storage-tools/lvm/lvm.ts";
 import { digestLv } from "../../src/storage-tools/lvm/transfer.ts";
+import {
+  filesPathOf,
+  type MirrorName,
+  mirrorName,
+  parseMirrorName,
+} from "../../src/storage-tools/mirror-names.ts";
 import { paced } from "../../src/storage-tools/pipe.ts";
+import { copyTree } from "../../src/storage-tools/rsync/directories.ts";
 import { mountStep } from "../../src/versions/clone.ts";
 import { describeLab } from "../lab-only.ts";
 import { disksOf, GUESTS, type Guest } from "./whole-machine-guests.ts";
@@ -188,6 +198,31 @@ describeLab("a whole machine", () => {
     });
   });
 
+  const mirror = { id: "0123456789" };
+  const live: MirrorName = parseMirrorName("tailmox-dir-0123456789.live-v1-20270108-120000") ?? mirror;
+
+  test("the mirror of a directory takes under 300 MB of a volume of 800 GiB, and its clone has the files", async () => {
+    const { cluster, here } = node;
+    const read = () => readStore(cluster, here);
+    const { use: _, ...version } = live;
+    await (await read()).pools[0]?.create(mirror.id, 800 * 2 ** 30);
+    const volume = (await read()).get(mirror);
+    await mountVolume(here, volume, "format");
+    await node.sh("mkdir /srv/photos; echo photo >/srv/photos/one");
+    const ends = { from: { host: here, path: "/srv/photos" }, to: filesOf(here, mirror) };
+    await copyTree({ ...ends, pace: (stream) => stream });
+    await unmountVolume(here, volume);
+    expect(
+      findLv((await listThin(here)).lvs, { vg: "pve", name: mirrorName(mirror) })?.mappedBytes,
+    ).toBeLessThan(300e6);
+    await volume.derive(version);
+    await mountClone(cluster, here, live, "keep");
+    // This stands for the unit with which Proxmox starts the guests.
+    await node.sh(`printf '%s\\n' '[Service]' Type=oneshot 'ExecStart=cp ${filesPathOf(live)}/one /root/seen' \\
+        '[Install]' WantedBy=multi-user.target >/etc/systemd/system/pve-guests.service
+      systemctl enable pve-guests; cat ${filesPathOf(live)}/one; sync`);
+  });
+
   test("after a power cut during a transfer, the machine boots with working pools and no active snapshot", async () => {
     const [guest, bootId] = [GUESTS.ext4, await node.sh(BOOT_ID)];
     await node.send(guest, 1);
@@ -219,6 +254,13 @@ describeLab("a whole machine", () => {
     const isActive = (name: string) => findLv(lvs, { vg: "pve", name })?.isActive;
     // The test itself has made the last one, with LVM's defaults.
     expect(["vm-101-disk-0", "vm-200-disk-0", "vm-100-disk-0"].map(isActive)).toEqual([false, false, true]);
+  });
+
+  test("that boot mounts the mirror's clone before the guests start, and deleting the clone restores /etc/fstab", async () => {
+    expect(await node.sh("cat /root/seen")).toBe("photo\n");
+    await deleteVolume(node.here, (await readStore(node.cluster, node.here)).get(live));
+    const fstab = await node.sh("cat /etc/fstab");
+    expect([fstab.includes("tailmox-dir"), fstab.includes(COPIES_PATH)]).toEqual([false, true]);
   });
 
   test("the interrupted transfer resumes after that boot, and its copy is exact", async () => {

@@ -47,7 +47,12 @@ export function whileQuiesced(
     ({ slot, dataset = "" }) => volumes.includes(dataset) && attached.some((one) => one.slot === slot),
   );
   const request = { disks: disks.length, attached: attached.length, agent: mayFreeze(guest) };
-  return quiesce(node, guest, { ...request, seconds: 10 + 3 * volumes.length, command }, holder);
+  return quiesce(
+    node,
+    guest,
+    { ...request, seconds: 10 + 3 * volumes.length, command },
+    { doing: "take snapshots of", holder },
+  );
 }
 
 /**
@@ -73,7 +78,9 @@ export async function holdStill<T>(
     // With two disks and no agent, the script makes the whole guest stand still.
     const request = { disks: 2, attached: 2, agent: false, seconds: seconds + 5, command };
     let hasEnded = false;
-    const held = obstacleOf(() => quiesce(node, { ...guest, text }, request, "a copy of its directories"));
+    const held = obstacleOf(() =>
+      quiesce(node, { ...guest, text }, request, { doing: "pause", holder: "a copy of its directories" }),
+    );
     holds.push(held.finally(() => (hasEnded = true)));
     await waitFor(30_000, 20, async () => hasEnded || (await node.text(markerOf(guest))) !== undefined);
   };
@@ -100,7 +107,7 @@ function quiesce(
   node: Host,
   guest: GuestSetup & { readonly text: string },
   request: Request,
-  holder: string,
+  purpose: { readonly doing: string; readonly holder: string },
 ): Promise<"done" | NotTaken> {
   const { tool, id, text } = guest;
   const { seconds } = request;
@@ -108,7 +115,7 @@ function quiesce(
   const limitS = RELEASE_S + FREEZE_S + seconds + RELEASE_S;
   const argv = transientArgv(["perl", SCRIPT, "run", tool, id], {
     unit,
-    description: `tailmox is taking ${holder}`,
+    description: `tailmox is taking ${purpose.holder}`,
     mode: "pipe",
     properties: [
       `ExecStopPost=/usr/bin/perl ${SCRIPT} release ${tool} ${id}`,
@@ -120,7 +127,7 @@ function quiesce(
   });
   const [path, sha1] = [configPath(guest, node.name), Bun.SHA1.hash(bytesOf(text), "hex")];
   const input = JSON.stringify({ path, sha1, ...request, fuse: usesFuse(guest) });
-  const change = { what: `let guest ${id} stand still for ${holder}`, undo: "see tailmox help replication" };
+  const change = { what: `${purpose.doing} guest ${id}`, undo: "see tailmox help replication" };
   return node.change(change, async (writer) => {
     if ((await writer.text(SCRIPT)) !== QUIESCE) await writer.write(SCRIPT, QUIESCE, 0o600);
     const result = await writer.run(argv, { input, timeoutMs: 1_000 * (limitS + 2 * RELEASE_S) });
