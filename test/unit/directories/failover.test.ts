@@ -126,6 +126,7 @@ onBoth("a container's volume on a ZFS pool that only home has comes along", asyn
 });
 
 onThin("a guest that has backups and no replica starts with its directory too", async (owner) => {
+  owner.home.fileSystems.set("/mnt/hdd", { totalBytes: 1e12, otherBytes: 0 });
   const hdd = "dir: hdd\n\tpath /mnt/hdd\n\tcontent rootdir\n\tnodes pve1\n";
   const local = "dir: local\n\tpath /var/lib/vz\n\tcontent iso,vztmpl,backup\n";
   owner.home.write(STORAGES, `${owner.home.read(STORAGES)}\n${local}\n${hdd}`);

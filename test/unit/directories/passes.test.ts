@@ -349,3 +349,18 @@ onThin("a first copy that takes days pauses for the photos", async (owner) => {
   expect([owner.mirrored(), owner.mirrored("/films")]).toEqual([owner.files(), undefined]);
   expect(owner.sim.logged(/directory.sh send/).at(-1)).toContain("/films");
 });
+
+onThin(
+  "a directory inside one whose disk is unmounted gets no mirror of the empty mount point",
+  async (owner) => {
+    await owner.withPhotos();
+    await owner.addContainer("101", `${PHOTOS}/2026`);
+    await owner.later();
+    owner.home.trees.mounts.delete("/mnt/disk");
+    owner.put(`${PHOTOS}/2026`, {});
+    await owner.later();
+    await owner.later();
+    await owner.failOver();
+    expect(owner.seenBy("101")).toEqual({ "cake.jpg": "cake" });
+  },
+);
