@@ -249,3 +249,16 @@ onThreeSites("the files outlast the stand-in too, and come home from a third nod
     ),
   ).toEqual([]);
 });
+
+onThin("an unsent log is set aside together with its database", async (owner) => {
+  await owner.withPhotos(["100", "101"]);
+  owner.writeIn("100", { "db/main.db": "mirrored" });
+  await owner.later();
+  owner.writeIn("100", { "db/main.db-wal": "unsent" });
+  await owner.failOver();
+  owner.writeIn("100", { "db/main.db": "away" });
+  await owner.bootHome();
+  await owner.type("failback");
+  const aside = { "aside/db/main.db": "mirrored", "aside/db/main.db-wal": "unsent" };
+  expect(atHome(owner)).toEqual({ ...ALBUM, "db/main.db": "away", ...aside });
+});
