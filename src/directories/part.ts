@@ -125,7 +125,7 @@ function problemsOf(mirror: Wanted): Problem[] {
       ...{ id: "directory-saved", ...about, level: "advice" },
       what: `what guests wrote to ${path} during a failover has not come home, and is in ${listed(saved)} on ${target}`,
       why: "It may exist nowhere else, and takes space in the pool until you delete it.",
-      fix: `copy the files that you need, and then: ${saved.map((one) => `tailmox replicate --remove ${one}`).join("; ")}`,
+      fix: `copy the files that you need, and then delete the rest: ${saved.map((one) => `tailmox replicate --remove ${one}`).join("; ")}`,
     });
   const mayPass = obstacle?.code === "failed" || obstacle?.code === "busy";
   // A path that has never been a directory may be a file, or an optional mount. The guest's verdict names it.

@@ -139,4 +139,3 @@ export function withGroupsTogether<T extends Sharing>(all: readonly T[]): T[] {
   for (const one of all) if (!ordered.has(one)) add(one);
   return [...ordered];
 }
-

@@ -45,10 +45,10 @@ import { forgetReturned, prepareCards, settleAnywhere, settleOn } from "./cards.
 import { removeOldCloudInit } from "./cloud-init.ts";
 import { catchUp, migrateDirectly, migrateOffline, type Outcome } from "./direct.ts";
 import { shares } from "./directories.ts";
-import { restartSharers, returnDirectories } from "./return-directories.ts";
 import { endFailback, forgetOrigin, formatFailback, needsRestart, restoreSettings } from "./failback.ts";
 import { settleHandover } from "./handover.ts";
 import type { Migration, MigrationRequest } from "./plan.ts";
+import { restartSharers, returnDirectories } from "./return-directories.ts";
 import { migrateThroughHa } from "./through-ha.ts";
 import { tidyTransit } from "./transit.ts";
 

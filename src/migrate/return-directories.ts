@@ -1,15 +1,15 @@
 /** Sends the last changes of the clones that directories.ts has found, while their guests are off. */
 
 import { endMigration, takeFromHa } from "../activity/pauses.ts";
+import type { Cluster } from "../cluster/cluster.ts";
+import { obstacleOf } from "../errors.ts";
 import { clock } from "../host/clock.ts";
 import { readOwner } from "../pve/files/pve-files.ts";
 import { migrationState, writeMigrationRecord } from "../state/records/migration.ts";
-import type { Migration } from "./plan.ts";
-import { shutDown } from "./shutdown.ts";
-import type { Cluster } from "../cluster/cluster.ts";
-import { obstacleOf } from "../errors.ts";
 import { shares } from "./directories.ts";
+import type { Migration } from "./plan.ts";
 import { refusal } from "./refusals.ts";
+import { shutDown } from "./shutdown.ts";
 
 /**
  * Shuts down the guests of the migration's directories, and sends the rest of their files. `all` are the migrations of the

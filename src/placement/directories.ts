@@ -160,6 +160,9 @@ export function redirected(use: MirrorUse, path = livePathOf(use)): string {
   }
   if (needOf(key) === "virtiofs") return line.replace(id, mappingIdOf(use));
   // With "optional", the container would start on its empty mount point while the clone is not mounted.
-  const escaped = path.replace(unix(/[\s\\]/g), (one) => `\\${one.charCodeAt(0).toString(8).padStart(3, "0")}`);
+  const escaped = path.replace(
+    unix(/[\s\\]/g),
+    (one) => `\\${one.charCodeAt(0).toString(8).padStart(3, "0")}`,
+  );
   return escaped + line.slice(id.length).replace(/,optional\b|\boptional,/, "");
 }

@@ -48,7 +48,9 @@ export function mirrorName({ id, version, use }: MirrorName): string {
   return `${MIRROR_PREFIX}${id}${version ? `.${use ? `${use}-` : ""}${version.name}` : ""}`;
 }
 
-const NAME = new RegExp(String.raw`^tailmox-dir-([\da-f]{10})(?:[.@](?:(live|view)-|(\d+)${TEST_INFIX})?(v(\d+)-(\d{8}-\d{6})(-torn)?(-unusual)?))?$`);
+const NAME = new RegExp(
+  String.raw`^tailmox-dir-([\da-f]{10})(?:[.@](?:(live|view)-|(\d+)${TEST_INFIX})?(v(\d+)-(\d{8}-\d{6})(-torn)?(-unusual)?))?$`,
+);
 
 export function parseMirrorName(text: string): MirrorName | undefined {
   const [, id, word, tested, name, serial, stamp = "", torn, unusual] = NAME.exec(text) ?? [];

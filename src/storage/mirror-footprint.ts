@@ -57,9 +57,5 @@ function adviceFor(volume: MirrorVolume, mirror: Mirror | undefined): FootprintA
         "unmount it",
         `tailmox restore ${quote(mirror.path)} --unmount`,
       )
-    : advice(
-        "replica",
-        `the mirror of ${directory}, with its points`,
-        "delete it", deletion,
-      );
+    : advice("replica", `the mirror of ${directory}, with its points`, "delete it", deletion);
 }

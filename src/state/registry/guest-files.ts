@@ -50,7 +50,8 @@ export const GUEST_FILES: readonly Installed[] = [
   },
   {
     names: ["DIRECTORY/.tailmox-set-aside"],
-    purpose: "The files that a [failback](../howto/directories.md#in-a-failback) has replaced or deleted, and that only this node had",
+    purpose:
+      "The files that a [failback](../howto/directories.md#in-a-failback) has replaced or deleted, and that only this node had",
     createdBy: "`failback`",
     removedBy: "Only you",
   },

@@ -78,7 +78,8 @@ describe("the failback", () => {
     await awayFromHome(sim, `hostname: media\n${CONTAINER.replace("vmbr0", "vmbr2")}`);
     editConfig(sim, (text) => `net0: name=eth0,bridge=vmbr0,hwaddr=BC:24:11:00:00:07\n${text}`);
     await failBack(sim);
-    expect(configOf(sim)).toMatch(/mp0: .tank.media.*00:07/s);
+    expect(configOf(sim)).toContain("mp0: /tank/media");
+    expect(configOf(sim)).toContain("hwaddr=BC:24:11:00:00:07");
   });
 
   it("restores an unreplicated disk in the snapshots too", async (sim) => {
