@@ -44,7 +44,10 @@ it("a restore neither attaches a disk during a failover, nor detaches it afterwa
     for (const { id } of guests) await sim.run("pve2", restoring(await newest(sim, id), { guest: id }));
   };
   await restoreAll();
-  expect(guests.map(({ id }) => textOf(sim, id)).join("")).not.toMatch(/^mp\d|scsi[1-3]/m);
+  // A mount point has the clone of its mirror, or a placeholder.
+  expect(guests.map(({ id }) => textOf(sim, id)).join("")).not.toMatch(
+    /^mp\d: (?!\/mnt\/tailmox-directories\/)|scsi[1-3]/m,
+  );
   skip(sim, DAY_MS);
   await timer(sim, "pve2");
   await sim.run("pve2", failback());

@@ -11,7 +11,7 @@ it("setup tests each guest without a question, and says what it lacked", HOME, a
   const { sim, asked, screen } = story;
   const [report] = await sim.run("pve2", ({ here }) => readTestFailovers(here));
   expect(report?.guests.map(({ guest, ok }) => ok && guest)).toEqual(Object.keys(GUESTS));
-  expect(report?.guests[3]?.words).toEndWith("(without /data (1.1 GB) and /more (1.1 GB))");
+  expect(report?.guests[5]?.words).toEndWith("(without /a (1.1 GB) and /b (1.1 GB))");
   expect(asked.filter((question) => /skips this stage|missing/.test(question))).toEqual([]);
   expect(screen.replace(/\s+/g, " ")).toContain("To start guest 106 on another node, tailmox adds");
   expect(["u", "g"].map((kind) => sim.node("pve2").read(`/etc/sub${kind}id`))).toEqual([
@@ -37,8 +37,10 @@ it("the weekly test runs each guest, and no clone gets the real data", HOME, asy
   }
   const results = parseState(TESTS_STATE, sim.node("pve2").read(TESTS_STATE.path))?.testResults ?? [];
   expect(results).toMatchObject(Object.keys(GUESTS).map((guest) => ({ guest, outcome: "passed" })));
-  expect(results[0]?.message).toContain("(without /mnt/films");
+  expect(results[2]?.message).toContain("(without /data");
   expect(clones).toHaveLength(results.length);
-  expect(clones.join("")).not.toMatch(/-10\d-disk|\/mnt|\/dev/);
+  const ofMirrors = /\/mnt\/tailmox-directories\/\w+\.9999\d+-rehearsal-/g;
+  expect(clones[0]).toMatch(ofMirrors);
+  expect(clones.join("").replace(ofMirrors, "")).not.toMatch(/-10\d-disk|\/mnt|\/dev/);
   expect(belongingsOf(story)).toEqual(before);
 });
