@@ -8,6 +8,7 @@ import { quote } from "../host/ssh.ts";
 import { because, routinely } from "../host/unattended.ts";
 import type { Part, PartStep } from "../parts/part.ts";
 import { backgroundStep, type ScheduledUnit } from "../parts/runner.ts";
+import { BEHIND_MS } from "../placement/directories.ts";
 import { measureDirectories } from "../replica-plan/measure.ts";
 import { shortageOf } from "../space/decide.ts";
 import type { Problem } from "../state/problem.ts";
@@ -107,7 +108,7 @@ const PATIENCE_MS = 3 * 3_600_000;
 const REPORTED_MS = 12 * 3_600_000;
 
 function problemsOf(mirror: Wanted): Problem[] {
-  const { node, path, target, guests, obstacle, last, found, shrunkMs, saved = [] } = mirror;
+  const { node, path, target, guests, obstacle, last, found, begunMs, shrunkMs, saved = [] } = mirror;
   const about = {
     ...({ level: "danger", members: [node], subjects: [`file:${path}`] } as const),
     guests: guests.map(({ id }) => id),
@@ -139,6 +140,13 @@ function problemsOf(mirror: Wanted): Problem[] {
         ? `A failover would start ${formatGuests(about.guests)} with its files of ${utcTime(last.checkedMs)} UTC.`
         : `A failover would start ${formatGuests(about.guests)} without its files${found ? ` (${size(found.bytes)})` : ""}.`,
       fix: fixFor(obstacle, quote(path), node, target),
+    });
+  else if (last && begunMs !== undefined && clock.now() - begunMs > BEHIND_MS)
+    problems.push({
+      ...{ id: "directory-not-mirrored", ...about, dependsOn: [target] },
+      what: `the update of the mirror of ${path} on ${target} has not ended since ${utcTime(begunMs)} UTC`,
+      why: `A failover would start ${formatGuests(about.guests)} with its files of ${utcTime(last.checkedMs)} UTC.`,
+      fix: `if many files are new, wait for them. Otherwise, on ${node}: journalctl -u ${MIRRORS_UNIT}`,
     });
   return problems;
 }

@@ -77,6 +77,7 @@ async function chooseNext(cluster: Cluster, due: readonly Wanted[]): Promise<Wan
 
 async function attempt(cluster: Cluster, mirror: Wanted, target: PveNode, mustStop: () => Promise<boolean>) {
   const atMs = clock.now();
+  await updateMirror(cluster, mirror, ({ begunMs = atMs }) => ({ begunMs }));
   const outcome = await measureAndPass(cluster, mirror, target, mustStop).catch((error: unknown): Setback => {
     if (!(error instanceof UserError) || error.code === "E_INTERRUPTED") throw error;
     if (error.code === "E_COPY_ROOM") return { code: "no-room", reason: error.message };
@@ -88,6 +89,7 @@ async function attempt(cluster: Cluster, mirror: Wanted, target: PveNode, mustSt
     console.log(`${mirror.path} was not mirrored to ${mirror.target}: ${outcome.reason}`);
   await updateMirror(cluster, mirror, ({ obstacle }) => ({
     triedMs: atMs,
+    begunMs: undefined,
     isRequested: undefined,
     obstacle:
       outcome === "done"

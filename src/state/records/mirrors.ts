@@ -27,7 +27,9 @@ const mirrorJson = z.object({
   target: nodeName,
   /** When its last pass began, whatever came of that. */
   triedMs: z.number().optional(),
-  /** What that pass has found. `mount` is the mount point of the directory's file system. */
+  /** When the pass began that has not ended yet, however often it has been paused or killed since. */
+  begunMs: z.number().optional(),
+  /** What the last pass has found. `mount` is the mount point of the directory's file system. */
   found: z.object({ bytes: z.number(), files: z.number(), mount: z.string() }).optional(),
   /** The pool on the target, from the time when the directory has got its place there. */
   pool: line.optional(),

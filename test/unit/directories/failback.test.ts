@@ -262,3 +262,19 @@ onThin("an unsent log is set aside together with its database", async (owner) =>
   const aside = { "aside/db/main.db": "mirrored", "aside/db/main.db-wal": "unsent" };
   expect(atHome(owner)).toEqual({ ...ALBUM, "db/main.db": "away", ...aside });
 });
+
+onThin(
+  "home's unsent log is set aside together with its database, although that was mirrored",
+  async (owner) => {
+    await owner.withPhotos();
+    owner.put(PHOTOS, { "db/main.db": "checkpoint 1" });
+    await owner.later();
+    owner.put(PHOTOS, { "db/main.db-wal": "unsent" });
+    await owner.failOver();
+    owner.writeIn("100", { "db/main.db": "checkpoint 2" });
+    await owner.bootHome();
+    expect(await owner.type("failback")).toContain("1 file that only pve1 had");
+    const aside = Object.entries(owner.files()).filter(([path]) => path.startsWith(".tailmox-set-aside/"));
+    expect(aside.map(([, content]) => content).sort()).toEqual(["checkpoint 1", "unsent"]);
+  },
+);

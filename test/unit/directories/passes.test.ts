@@ -1,10 +1,11 @@
 /** The hourly pass, and what must never replace the last good version. */
 
 import { expect } from "bun:test";
-import { MIRRORS_STATE } from "../../../src/state/records/mirrors.ts";
+import { MIRRORS_STATE, MIRRORS_UNIT } from "../../../src/state/records/mirrors.ts";
 import { fillOfPool, setPoolSize } from "../../sim/churn.ts";
 import { TORN } from "../../sim/programs/directory-copies.ts";
 import { pausedGuests } from "../../sim/programs/guests.ts";
+import { stopUnit } from "../../sim/programs/systemd.ts";
 import { limitUplinks } from "../../sim/uplink.ts";
 import { ALBUM, manyFiles, onBoth, onThin, PHOTO_BYTES, PHOTOS } from "./owner.ts";
 
@@ -364,3 +365,24 @@ onThin(
     expect(owner.seenBy("101")).toEqual({ "cake.jpg": "cake" });
   },
 );
+
+onThin("a request does not accept an unmounted disk of which its plan has not warned", async (owner) => {
+  await owner.withPhotos();
+  owner.home.trees.mounts.delete("/mnt/disk");
+  owner.put(PHOTOS, { lock: "" });
+  expect(await owner.type(`replicate ${PHOTOS}`)).not.toContain("!!");
+  await owner.settle();
+  expect(owner.mirrored()).toEqual(ALBUM);
+});
+
+onThin("an update that never ends is reported after six hours", async (owner) => {
+  await owner.withPhotos();
+  owner.put(PHOTOS, { "2026/new.jpg": "new" });
+  owner.sim.onChange.push((line) => {
+    if (line.includes("/mnt/tailmox-directories/")) stopUnit(owner.home, MIRRORS_UNIT);
+  });
+  await owner.later();
+  expect(await owner.type("doctor")).not.toContain("has not ended");
+  await owner.later(7);
+  expect(await owner.type("doctor")).toContain(`the update of the mirror of ${PHOTOS} on pve2 has not ended`);
+});
