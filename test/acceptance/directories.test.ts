@@ -125,6 +125,7 @@ async function recoverPhoto(hosts: DefaultHosts): Promise<void> {
 
   expect(await sh(hosts, "second", `cd ${old}; md5sum photos/2026/3.jpg`)).toBe(digest);
   expect(await sh(hosts, "second", `ls ${newest}/photos/2026`)).not.toContain("3.jpg");
+  expect(await sh(hosts, "second", `stat -c %a ${old}/..`)).toBe("700\n");
   // SQLite has to write in order to recover its log.
   for (const folder of [old, newest]) {
     expect(folder).not.toContain("torn");

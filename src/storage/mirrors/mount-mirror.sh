@@ -28,15 +28,18 @@ if ! mountpoint -q "$path"; then
     # Only the status 2 says that the volume is empty.
     blkid -p "$device" >/dev/null || { [ $? = 2 ] && mkfs.ext4 -q -m 0 -J size=64 -O ea_inode -E lazy_itable_init=1,nodiscard "$device"; }
   fi
-  mkdir -p "$path"
-  chmod 711 "${path%/*}"
+  (umask 022 && mkdir -p "$path")
   case $verb in
   keep) mount -t ext4 -o "$options" "$device" "$path" ;;
   show) mount -t ext4 -o "$options,ro,nosuid,nodev,noexec" "$device" "$path" ;;
   *) mount -t ext4 -o "$options,nosuid,nodev,noexec" "$device" "$path" ;;
   esac
 fi
-[ "$verb" != format ] || mkdir -p "$path/files"
+# At home, a directory above the files may have kept the node's users out. Only LXC's mount entries need a way through.
+case $verb in
+format) chmod 700 "$path"; mkdir -p "$path/files" ;;
+keep) chmod 711 "$path" ;;
+esac
 
 if [ "$verb" = keep ] && ! grep -qF " $path ext4 " /etc/fstab; then
   [ -z "$(tail -c 1 /etc/fstab)" ] || echo >>/etc/fstab
