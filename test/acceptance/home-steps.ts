@@ -269,7 +269,7 @@ export async function migrate(hosts: DefaultHosts): Promise<void> {
 /** Follows docs/guide/uninstall.md, beginning on this host. */
 export async function leave(hosts: DefaultHosts, earlier: HostName): Promise<void> {
   const running = () =>
-    Promise.all(HOSTS.map((host) => sh(hosts, host, "pgrep -f '^/usr/bin/(kvm|lxc-start)'")));
+    Promise.all(HOSTS.map((host) => sh(hosts, host, "pgrep -P 1 -f '^/usr/bin/(kvm|lxc-start)'")));
   const before = await running();
 
   for (const host of [earlier, otherThan(earlier)]) {
