@@ -3,6 +3,7 @@
 import { mkdirSync, mkdtempSync, realpathSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
+import { ensureRsync } from "../lab/setup/linters.ts";
 import { runOk } from "../scripts/run-ok.ts";
 import { openGate } from "../src/host/gate.ts";
 import { openHost } from "../src/host/host.ts";
@@ -15,10 +16,14 @@ const SLOW = { timeoutMs: 3_600_000 };
 
 export async function benchDirectories(): Promise<void> {
   const host = openHost(localTransport("here"), openGate(noJournal), noJournal);
+  const withRsync = await ensureRsync();
   const root = realpathSync(mkdtempSync(join(tmpdir(), "tailmox-bench-")));
   const path = join(root, "photos");
   const rsync = () =>
-    runOk(["rsync", "-aHAXS", "--numeric-ids", "--delete", `${path}/`, join(root, "copy")], SLOW);
+    runOk(
+      [...withRsync, "rsync", "-aHAXS", "--numeric-ids", "--delete", `${path}/`, join(root, "copy")],
+      SLOW,
+    );
   let made = 0;
   try {
     for (const count of [100_000, 1_000_000]) {

@@ -28,8 +28,8 @@ const UNIT: ScheduledUnit = {
   unit: MIRRORS_UNIT,
   name: "mirrors of directories",
   args: ["copy", "--directories"],
-  // A pass that takes longer resumes in the next run.
-  properties: ["RuntimeMaxSec=7d", "Nice=10", "IOSchedulingPriority=7"],
+  // A pass that takes longer resumes in the next run. Its listings can be large, so it dies before any guest does.
+  properties: ["RuntimeMaxSec=7d", "Nice=10", "IOSchedulingPriority=7", "OOMScoreAdjust=1000"],
 };
 
 export const directoriesPart: Part = {

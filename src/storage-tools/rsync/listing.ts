@@ -1,16 +1,17 @@
 /** The files of a directory tree at one time, and what follows from comparing two such listings. It is pure. */
 
+import { gunzipSync } from "node:zlib";
 import { textOf } from "../../host/bytes.ts";
 
 export interface Entry {
   /** As find prints it, such as "f" for a file and "d" for a directory. */
   readonly type: string;
   readonly bytes: number;
-  /** rsync copies this time. */
-  readonly modified: string;
+  /** rsync copies this time. Both times are in seconds, and exact to a quarter of a microsecond. */
+  readonly modified: number;
   /** The time of the last change of any kind, which no program can set. It means nothing in a copy. */
-  readonly changed: string;
-  readonly inode: string;
+  readonly changed: number;
+  readonly inode: number;
 }
 
 /** By the path below the root, which itself is "". A name can have any bytes, so each character stands for one byte. */
@@ -29,21 +30,38 @@ export interface Listing {
 /** Takes what directory.sh prints. Returns undefined if that is incomplete. */
 export function parseListing(compressed: Uint8Array): Listing | undefined {
   const raw = unpacked(compressed);
-  const [mount, below, ...records] = raw.toString("latin1").split("\0");
+  // Parts of one large string would keep all of it in memory, and a pass holds several listings of up to millions of files.
+  const records = recordsIn(raw).map(([start, end]) => ({
+    start,
+    end,
+    text: raw.toString("latin1", start, end),
+  }));
+  const [mount, below] = [records.next().value?.text, records.next().value?.text];
   const entries = new Map<string, Entry>();
-  for (const record of records.slice(0, -1)) {
-    const [prefix, type = "", bytes, modified = "", changed = "", inode = ""] = FIELDS.exec(record) ?? [];
+  for (const { start, end, text } of records) {
+    const [prefix, type = "", bytes, modified, changed, inode] = FIELDS.exec(text) ?? [];
     if (prefix === undefined) return undefined;
-    entries.set(record.slice(prefix.length), { type, bytes: Number(bytes), modified, changed, inode });
+    entries.set(raw.toString("latin1", start + prefix.length, end), {
+      type,
+      bytes: Number(bytes),
+      modified: Number(modified),
+      changed: Number(changed),
+      inode: Number(inode),
+    });
   }
   if (mount === undefined || below === undefined || !entries.has("")) return undefined;
   const digest = Bun.SHA256.hash(raw, "hex").slice(0, 32);
   return { mount: shown(mount), below: shown(below).split("\n").filter(Boolean), entries, digest };
 }
 
+function* recordsIn(raw: Buffer): Generator<[start: number, end: number], undefined> {
+  for (let start = 0, end = raw.indexOf(0); end >= 0; start = end + 1, end = raw.indexOf(0, start))
+    yield [start, end];
+}
+
 function unpacked(compressed: Uint8Array): Buffer {
   try {
-    return Buffer.from(Bun.gunzipSync(Uint8Array.from(compressed)).buffer);
+    return gunzipSync(compressed);
   } catch {
     return Buffer.alloc(0);
   }
