@@ -13,7 +13,7 @@ const SECONDS: Readonly<Record<string, number>> = {
   "acceptance/thin": 1_820,
   "acceptance/three-hosts": 360,
   "acceptance/update": 680,
-  "acceptance/whole-machine": 420,
+  "acceptance/whole-machine": 300,
   "acceptance/zfs": 1_560,
   "cluster/directories": 15,
   "cluster/guest-network/forward-policy": 30,
