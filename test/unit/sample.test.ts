@@ -19,9 +19,10 @@ test(".ci/run runs the gate that these tests check", async () => {
   expect(await read(".ci/run")).toContain("\nnpm test -- --ci --fail-on-skip 2>&1");
 });
 
-test("the gate has the main scenario, the recordings and every smoke scenario, and takes 15 minutes at most", () => {
+test("the gate has the main scenario, the mirrors, the recordings and every smoke scenario, within 15 minutes", () => {
   const gate = files.filter(isInGate);
   expect(gate).toEqual([
+    "test/cluster/directories.test.ts",
     "test/mock/recordings.test.ts",
     "test/scenarios/up.test.ts",
     ...testFiles(["smoke"]),
