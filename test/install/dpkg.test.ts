@@ -84,7 +84,9 @@ test.each([
 test("a purge removes the unit and empties the list, but leaves what running guests need", async () => {
   await expectRemoval("--purge", "tailmox");
   expect(await read(LIST)).toBe("");
-  expect(await read("/calls")).toBe(`systemctl stop ${START_UNIT}\nsystemctl daemon-reload\n`);
+  expect(await read("/calls")).toBe(
+    `systemctl stop tailmox-directories.service\nsystemctl stop ${START_UNIT}\nsystemctl daemon-reload\n`,
+  );
 });
 
 test.each([
