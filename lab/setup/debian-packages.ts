@@ -50,6 +50,7 @@ export const FOR_TESTS: Packages = {
   "libperl-critic-perl": "checks the Perl scripts",
   lintian: "checks the tailmox package",
   "man-db": "checks the man page",
+  rsync: "copies files in the tests of mirrored directories",
   shellcheck: "checks the shell scripts",
   zstd: "compresses the streams in the tests of LVM-thin",
   zsh: "tests the shell completion",

@@ -5,7 +5,6 @@ import { randomBytes } from "node:crypto";
 import { mkdirSync, mkdtempSync, realpathSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import { ensureRsync } from "../../lab/setup/linters.ts";
 import { runOk } from "../../scripts/run-ok.ts";
 import { openGate } from "../../src/host/gate.ts";
 import { openHost } from "../../src/host/host.ts";
@@ -32,13 +31,11 @@ import {
 } from "../../src/storage-tools/rsync/listing.ts";
 import { describeLab } from "../lab-only.ts";
 
-const withRsync = await ensureRsync();
 const hostCalled = (name: string, login: readonly string[] = []) =>
   openHost(
     {
       ...localTransport(name),
-      run: (argv, options) => run([...withRsync, ...argv], options),
-      spawn: (argv, signal) => spawn([...withRsync, ...login, ...argv], signal),
+      spawn: (argv, signal) => spawn(["env", ...login, ...argv], signal),
     },
     openGate(noJournal),
     noJournal,
