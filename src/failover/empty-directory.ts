@@ -1,5 +1,4 @@
 import { basename } from "node:path/posix";
-import { isPlaceholder } from "../cluster/guests/left-out.ts";
 import { usableState } from "../host/state-file.ts";
 import type { Part } from "../parts/part.ts";
 import { createEmptyDirectory } from "../placement/placeholders.ts";
@@ -12,7 +11,9 @@ export const emptyDirectoryPart: Part = {
   title: "the empty directory for mount points that a failover has left out",
   async plan({ cluster: { here } }) {
     const records = usableState(ADJUSTMENTS_STATE, await here.text(ADJUSTMENTS_STATE.path))?.records ?? [];
-    const isUsed = records.some(({ adjustments }) => adjustments.some(isPlaceholder));
+    const isUsed = records.some(({ adjustments }) =>
+      adjustments.some(({ value }) => value?.startsWith(`${EMPTY_DIRECTORY},`)),
+    );
     const isDue = isUsed && !(await here.list(MIRRORS_PATH)).includes(basename(EMPTY_DIRECTORY));
     const step = { title: `create ${EMPTY_DIRECTORY}`, do: createEmptyDirectory };
     return { steps: isDue ? [step] : [], isBookkeeping: true };

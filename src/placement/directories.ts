@@ -39,8 +39,18 @@ type Facts = Pick<ClusterFacts, "mappings" | "storages">;
 export function sourcesOf(facts: Facts, node: string, settings: Settings): DirectorySource[] {
   return [...settings]
     .flatMap(([key, value]) => value.split("\n").flatMap((line) => sourceIn(facts, node, key, line) ?? []))
-    .filter(({ path }) => path.startsWith("/") && !path.startsWith("/dev/") && holdsData(path, false))
+    .filter(({ path }) => isDataPath(path))
     .map((source) => ({ ...source, path: cleanPath(source.path) }));
+}
+
+export function isDataPath(path: string): boolean {
+  return path.startsWith("/") && !path.startsWith("/dev/") && holdsData(path, false);
+}
+
+/** Takes one line of lxc.mount.entry. */
+export function bindsDirectory(line: string): boolean {
+  const flags = line.split(unix(/\s+/))[3]?.split(",") ?? [];
+  return flags.some((flag) => /^r?bind$/.test(flag)) && !flags.includes("create=file");
 }
 
 export function cleanPath(path: string): string {
@@ -56,12 +66,11 @@ function sourceIn(facts: Facts, node: string, key: string, line: string): Direct
   }
   if (needOf(key) === "mountEntries") {
     const [id = "", , , options = ""] = line.split(unix(/\s+/));
-    const flags = options.split(",");
-    const isDirectory = flags.some((flag) => /^r?bind$/.test(flag)) && !flags.includes("create=file");
     const path = id.replace(/\\(0[0-7]{2})/g, (_, code: string) =>
       String.fromCharCode(Number.parseInt(code, 8)),
     );
-    return isDirectory ? { key, line, id, path, isRecursive: flags.includes("rbind") } : undefined;
+    const isRecursive = options.split(",").includes("rbind");
+    return bindsDirectory(line) ? { key, line, id, path, isRecursive } : undefined;
   }
   if (needOf(key) !== "virtiofs") return undefined;
   const id = propertiesOf(line, "dirid").get("dirid") ?? "";

@@ -10,36 +10,52 @@ import { unix } from "../host/unix-text.ts";
 import { nextSettings, type Settings, volumesOf } from "../pve/guests/config.ts";
 import type { GuestSetup } from "../pve/guests/guest.ts";
 import { changeStorage } from "../storage-tools/command.ts";
-import { EMPTY_DIRECTORY, MIRRORS_PATH } from "../storage-tools/mirror-names.ts";
+import { EMPTY_DIRECTORY, EMPTY_SOURCE, MIRRORS_PATH } from "../storage-tools/mirror-names.ts";
 import type { Adjustment } from "./assessment.ts";
+import { bindsDirectory, isDataPath } from "./directories.ts";
 
 /** Returns the adjustments with a placeholder for each mount point whose data is left out. */
 export function withPlaceholders(guest: GuestSetup, adjustments: readonly Adjustment[]): Adjustment[] {
   const settings = nextSettings(guest);
-  const kept = mountPointsIn(changedSettings(settings, adjustments));
+  const kept = mountsIn(changedSettings(settings, adjustments));
   // LXC cannot create a mount point in a read-only directory, so the container would not start.
-  const vacant = volumesOf({ settings }).flatMap(({ slot, options }) => {
-    const mp = options.get("mp");
-    const isLeftOut = adjustments.some(
-      ({ key, kind, value }) => key === slot && kind === "data" && value === undefined,
-    );
-    return mp && isLeftOut && slot !== "rootfs" && !kept.some((one) => isBelow(one, mp)) ? { slot, mp } : [];
-  });
+  const vacant = mountsIn(settings).filter(
+    (mount) =>
+      mount.hasData &&
+      adjustments.some(({ key, kind }) => key === mount.key && kind === "data") &&
+      !kept.some(({ path }) => path === mount.path || isBelow(path, mount.path)),
+  );
+  const outermost = vacant.filter(({ path }) => !vacant.some((outer) => isBelow(path, outer.path)));
   return adjustments.map((one) => {
-    const mp = vacant.find(({ slot }) => slot === one.key)?.mp;
-    if (mp === undefined || vacant.some((outer) => isBelow(mp, outer.mp))) return one;
-    // Proxmox migrates a container with a bind mount only if that is marked, and its replication fails on any other.
-    return { ...one, value: `${EMPTY_DIRECTORY},mp=${mp},replicate=0,ro=1,shared=1` };
+    const added = outermost.filter(({ key }) => key === one.key).map(({ placeholder }) => placeholder);
+    return added.length > 0 ? { ...one, value: [one.value ?? [], added].flat().join("\n") } : one;
   });
 }
 
-function mountPointsIn(settings: Settings): string[] {
-  const entries = settings.get("lxc.mount.entry")?.split("\n") ?? [];
-  return [
-    ...volumesOf({ settings }).flatMap(({ options }) => options.get("mp") ?? []),
+/** The mount points inside the container that have a placeholder in these settings. */
+export function placeholdersIn(settings: Settings): string[] {
+  return mountsIn(settings).flatMap(({ line, placeholder, path }) => (line === placeholder ? path : []));
+}
+
+function mountsIn(settings: Settings) {
+  const volumes = volumesOf({ settings }).flatMap(({ slot: key, options }) => {
+    const mp = options.get("mp");
+    // Proxmox migrates a container with a bind mount only if that is marked, and its replication fails on any other.
+    const placeholder = `${EMPTY_DIRECTORY},mp=${mp},replicate=0,ro=1,shared=1`;
+    return mp
+      ? { key, line: settings.get(key), path: join("/", mp), hasData: key !== "rootfs", placeholder }
+      : [];
+  });
+  const key = "lxc.mount.entry";
+  const entries = (settings.get(key)?.split("\n") ?? []).map((line) => {
+    const [source = "", target = ""] = line.split(unix(/\s+/));
     // An absolute target begins with the path of the container's root on its node.
-    ...entries.flatMap((line) => line.split(unix(/\s+/))[1]?.replace(unix(/^\/.*?\/rootfs\//), "") ?? []),
-  ];
+    const path = join("/", target.replace(unix(/^\/.*?\/rootfs\//), ""));
+    // It is optional because the original may have been a single file, on which no file system can be mounted.
+    const placeholder = `${EMPTY_SOURCE} ${target} tmpfs ro,mode=755,create=dir,optional 0 0`;
+    return { key, line, path, hasData: bindsDirectory(line) && isDataPath(source), placeholder };
+  });
+  return [...volumes, ...entries];
 }
 
 function isBelow(path: string, directory: string): boolean {

@@ -76,6 +76,14 @@ export const MIRRORS_PATH = "/mnt/tailmox-directories";
 /** It takes the place of a container's mount point that a failover leaves out (src/placement/placeholders.ts). */
 export const EMPTY_DIRECTORY = `${MIRRORS_PATH}/empty`;
 
+/** The name of the empty tmpfs that takes the place of such an lxc.mount.entry. */
+export const EMPTY_SOURCE = "tailmox-empty";
+
+/** Whether the value of a mount point, of lxc.mount.entry or of virtiofs leads to a clone or to a placeholder. */
+export function isStandIn(value: string): boolean {
+  return new RegExp(`^${MIRRORS_PATH}/|^${EMPTY_SOURCE} |(^|dirid=)tailmox-[0-9a-f]{10}\\b`, "m").test(value);
+}
+
 export function mountPointOf(name: MirrorName): string {
   return `${MIRRORS_PATH}/${mirrorName(name).slice(MIRROR_PREFIX.length)}`;
 }

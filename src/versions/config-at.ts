@@ -15,7 +15,7 @@ import { settingsAt, settingsToStore } from "../pve/guests/snapshots.ts";
 import { metaWithUidOf, withMeta } from "../pve/guests/uid.ts";
 import { keyIs } from "../pve/traits/config-keys.ts";
 import { withChanges } from "../state/records/adjustments.ts";
-import { MIRRORS_PATH } from "../storage-tools/mirror-names.ts";
+import { isStandIn } from "../storage-tools/mirror-names.ts";
 
 /**
  * A configuration with the settings of a scheduled point, and with the snapshots of the later configuration `text`.
@@ -57,8 +57,8 @@ export function configAt(
 ): string {
   const settings = settingsAt(then, snapshot);
   const now = parseGuestConfig(present);
-  const standIns = volumesOf({ settings }).flatMap(({ slot, volid }) =>
-    volid.startsWith(`${MIRRORS_PATH}/`) ? slot : [],
+  const standIns = [...settings].flatMap(([key, value]) =>
+    /^(mp\d+|virtiofs\d+|lxc\.mount\.entry)$/.test(key) && isStandIn(value) ? key : [],
   );
   for (const key of [...sharedCards(settings, now.settings), "tags", "onboot", ...adjusted, ...standIns]) {
     const value = now.settings.get(key);

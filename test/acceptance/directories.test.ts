@@ -47,6 +47,8 @@ ${scriptFile("sbin/init", INIT)}
 tar -czf /tmp/template.tar.gz .
 pct create ${LIBRARY} ${CONTAINER} --hostname library --mp0 ${DIRECTORY},mp=/library
 pct create ${GALLERY} ${CONTAINER} --hostname gallery --mp0 ${DIRECTORY}/photos,mp=/photos --mp1 /srv/films,mp=/films
+echo "lxc.mount.entry: /srv/films films none bind,create=dir 0 0" >>/etc/pve/lxc/${LIBRARY}.conf
+echo "lxc.mount.entry: ${DIRECTORY}/photos/2025 album none bind,create=dir 0 0" >>/etc/pve/lxc/${LIBRARY}.conf
 start ${LIBRARY}; start ${GALLERY}`;
 
 /** The second host also has a ZFS pool, which becomes a storage only later. */
@@ -54,6 +56,9 @@ function prepare(name: string): Promise<DefaultHosts> {
   const scripts = { first: HOME, second: "pvesm remove local-zfs" };
   return prepareDefaultHosts(name, [], scripts, { first: "lvm", second: "both" });
 }
+
+/** Lists what LIBRARY has from its lines of lxc.mount.entry. */
+const ENTRIES = "ls /album/1.jpg; ls /films";
 
 const UNTIL_IDLE = `while systemctl -q is-active ${MIRRORS_UNIT}; do sleep 1; done`;
 
@@ -210,6 +215,9 @@ async function failOver(hosts: DefaultHosts): Promise<void> {
       `inside ${GALLERY} 'cat /notes/note; ls /films; touch /films/new || echo refused'`,
     ),
   ).toBe("home\nrefused\n");
+  expect(await sh(hosts, "second", `inside ${LIBRARY} '${ENTRIES}; touch /films/new || echo refused'`)).toBe(
+    "/album/1.jpg\nrefused\n",
+  );
   await show(
     hosts,
     "second",
@@ -244,6 +252,7 @@ async function failBack(hosts: DefaultHosts): Promise<void> {
   expect(await sql(hosts, "first", CHECK)).toBe("ok\n1|3\n");
   await expectMetadata(hosts, "first");
   expect(await sh(hosts, "first", `inside ${GALLERY} 'cat /notes/note /films/film'`)).toBe("away\nfilm\n");
+  expect(await sh(hosts, "first", `inside ${LIBRARY} '${ENTRIES}'`)).toBe("/album/1.jpg\nfilm\n");
 }
 
 async function resume(hosts: DefaultHosts): Promise<void> {

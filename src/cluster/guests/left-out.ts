@@ -6,7 +6,7 @@ import { type GuestSetup, readSetups } from "../../pve/guests/guest.ts";
 import type { ClusterConfig } from "../../pve/nodes.ts";
 import { type AdjustmentRecord, isRecordOf, type SettingChange } from "../../state/records/adjustments.ts";
 import { type FailoverRecord, isDisplaced } from "../../state/records/failovers.ts";
-import { EMPTY_DIRECTORY } from "../../storage-tools/mirror-names.ts";
+import { EMPTY_DIRECTORY, EMPTY_SOURCE } from "../../storage-tools/mirror-names.ts";
 import { isIsolated } from "./wiring.ts";
 
 type Guest = Pick<GuestSetup, "id" | "tool" | "home" | "settings" | "sections">;
@@ -226,7 +226,7 @@ export function formatKeys(changes: readonly SettingChange[]): string {
 
 /** Whether an empty directory takes the place of a mount point that is left out. */
 export function isPlaceholder({ value }: SettingChange): boolean {
-  return value?.startsWith(`${EMPTY_DIRECTORY},`) === true;
+  return [`${EMPTY_DIRECTORY},`, `${EMPTY_SOURCE} `].some((mark) => value?.includes(mark));
 }
 
 /** The storage volume that a setting names, unless it is an ISO image. */

@@ -2,7 +2,7 @@ import { readPauses, wantedHaState } from "../../activity/pauses.ts";
 import { formatOld } from "../../ages.ts";
 import type { Cluster } from "../../cluster/cluster.ts";
 import type { ClusterFacts } from "../../cluster/guests/cluster-facts.ts";
-import { isPlaceholder } from "../../cluster/guests/left-out.ts";
+import { changedSettings, isCurrent } from "../../cluster/guests/left-out.ts";
 import { formatCards } from "../../cluster/guests/reach.ts";
 import { mirrorsOf } from "../../directories/clones.ts";
 import { UserError } from "../../errors.ts";
@@ -11,6 +11,7 @@ import { clock } from "../../host/clock.ts";
 import type { Reader } from "../../host/host.ts";
 import { assessOnNodes, type Left, placeGuests } from "../../placement/assess.ts";
 import { formatAdjustments } from "../../placement/assessment.ts";
+import { placeholdersIn } from "../../placement/placeholders.ts";
 import { failsOverOnlyByName, isRouter } from "../../placement/routers.ts";
 import { failsOverUnasked, mayHaveRun } from "../../placement/selection.ts";
 import { isSet } from "../../pve/guests/config.ts";
@@ -332,9 +333,9 @@ export function formatCandidates({
               .map((one) => `${formatAdjustments([one])}, because ${one.why}`),
           ),
         ]),
-        ...changes
-          .filter((one) => !isTest && isPlaceholder(one))
-          .map(({ key }) => `${guest.title}: ${key} is empty and read-only until the failback`),
+        ...placeholdersIn(changedSettings(new Map(), isTest ? [] : changes.filter(isCurrent))).map(
+          (path) => `${guest.title}: ${path} is empty and read-only until the failback`,
+        ),
         ...mirrorsOf({ adjustments }).map(
           ({ source, timeMs }) =>
             `${guest.title}: gets ${source.path} from a mirror that is ${formatOld(timeMs, clock.now())}`,

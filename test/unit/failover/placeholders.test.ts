@@ -36,7 +36,7 @@ describe.each(["zfs", "thin"] as const)("on %s", (storage) => {
         ["pve2"],
         { mp0: placeholder("/films") },
       ]);
-      expect(sim.output.join("\n")).toContain("mp0 is empty and read-only until the failback");
+      expect(sim.output.join("\n")).toContain("/films is empty and read-only until the failback");
       await sim.boot("pve1");
       await sim.wait(600_000);
       await typeCommand(sim, "pve2", "config set replicate-directories on --yes");
@@ -94,7 +94,51 @@ test.each([
   }),
 );
 
-test("a restore point from the time of a failover does not bring the placeholder back", () => {
-  const restored = configAt(`mp0: ${placeholder("/films")}\n`, undefined, `mp0: ${FILMS}\n`, []);
-  expect(parseGuestConfig(restored).settings.get("mp0")).toBe(FILMS);
+const ENTRY = "lxc.mount.entry";
+const [FILMS_ENTRY, CACHE_ENTRY] = [
+  "/srv/films mnt/films none bind,create=dir 0 0",
+  "tmpfs cache tmpfs create=dir 0 0",
+];
+const EMPTY_ENTRY = "tailmox-empty mnt/films tmpfs ro,mode=755,create=dir,optional 0 0";
+
+test("a directory in lxc.mount.entry gets an empty tmpfs, also in a second failover, and a file or a device gets none", () =>
+  simulate({ nodes: 5 }, async (sim) => {
+    const entriesOn = (name: string) =>
+      parseGuestConfig(sim.node(name).read(`/etc/pve/nodes/${name}/lxc/100.conf`) ?? "")
+        .settings.get(ENTRY)
+        ?.split("\n");
+    const lines = [
+      FILMS_ENTRY,
+      "/srv/films/one.mkv one.mkv none bind,create=file 0 0",
+      "/dev/dri dev/dri none bind,optional,create=dir",
+      CACHE_ENTRY,
+    ];
+    await failOverWith(sim, lines.map((line) => `${ENTRY}: ${line}\n`).join(""), ["pve2", "pve3"]);
+    const [first = ""] = sim.runningOn("100");
+    const second = first === "pve2" ? "pve3" : "pve2";
+    const away = entriesOn(first);
+    expect(away?.filter((line) => !line.startsWith("/dev/dri"))).toEqual([CACHE_ENTRY, EMPTY_ENTRY]);
+    expect(sim.output.join("\n")).toContain("/mnt/films is empty and read-only until the failback");
+
+    await sim.crash(first);
+    await sim.run(second, failover({ node: first }));
+    expect([sim.runningOn("100"), entriesOn(second)]).toEqual([[second], away]);
+    for (const name of ["pve1", first]) await sim.boot(name);
+    await sim.wait(600_000);
+    await sim.run(second, failback());
+    expect([sim.runningOn("100"), entriesOn("pve1")]).toEqual([["pve1"], lines]);
+  }));
+
+test.each([
+  ["mp0", placeholder("/films"), FILMS],
+  [ENTRY, `${CACHE_ENTRY}\n${ENTRY}: ${EMPTY_ENTRY}`, FILMS_ENTRY],
+  [
+    ENTRY,
+    "/mnt/tailmox-directories/0123456789.live-v1-20270108-120000/files mnt/films none bind 0 0",
+    FILMS_ENTRY,
+  ],
+  ["virtiofs0", "dirid=tailmox-0123456789,cache=never", "films,cache=never"],
+])("a restore point from the time of a failover does not bring back %s: %s", (key, then, now) => {
+  const restored = configAt(`${key}: ${then}\n`, undefined, `${key}: ${now}\n`, []);
+  expect(parseGuestConfig(restored).settings.get(key)).toBe(now);
 });
