@@ -19,6 +19,7 @@ import {
 import { isInPve, run, withDeadline } from "./run.ts";
 import { spawn } from "./spawn.ts";
 import { sshTransport } from "./ssh.ts";
+import { unfinishedPath } from "./unfinished.ts";
 
 /** The name of this machine in a command that may rename it, or that needs no cluster. Never compare it with a node name. */
 export const THIS_HOST = "this host";
@@ -112,7 +113,7 @@ async function removeFile(path: string): Promise<void> {
 
 async function replaceFile(path: string, content: Uint8Array, mode: number): Promise<void> {
   await mkdir(dirname(path), { recursive: true });
-  const unfinished = `${path}.tailmox-${process.pid}`;
+  const unfinished = unfinishedPath(path);
   try {
     const file = await open(unfinished, "wx", mode);
     try {

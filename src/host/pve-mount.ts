@@ -14,6 +14,7 @@ import { isInPve, type RunOptions, run, waitFor, withDeadline, workingDirectory 
 import SERVE_READS from "./scripts/serve-reads.pl" with { type: "text" };
 import WRITE_PVE_FILE from "./scripts/write-pve-file.sh" with { type: "text" };
 import { isStuck, noteKilled } from "./stuck.ts";
+import { unfinishedPath } from "./unfinished.ts";
 
 /**
  * Whether a path leads into /etc/pve, also through symbolic links such as /root/.ssh/authorized_keys. It follows them
@@ -70,15 +71,7 @@ function hexOf(text: string): string {
 
 export function writeInPve(path: string, bytes: Uint8Array, mode: number): Promise<void> {
   const umask = (0o777 & ~mode).toString(8);
-  const argv = [
-    "sh",
-    "-c",
-    WRITE_PVE_FILE,
-    "tailmox",
-    path,
-    `${path}.tailmox-${process.pid}`,
-    umask,
-  ] as const;
+  const argv = ["sh", "-c", WRITE_PVE_FILE, "tailmox", path, unfinishedPath(path), umask] as const;
   return change(path, argv, { inputBytes: bytes });
 }
 

@@ -6,6 +6,7 @@ import type { Argv, HostKey, Reader, SshLogin, Transport, Writer } from "./host.
 import { type Failure, type RunOptions, type RunResult, run, runOrThrow } from "./run.ts";
 import WRITE_FILE from "./scripts/write-file.sh" with { type: "text" };
 import { spawn } from "./spawn.ts";
+import { unfinishedPath } from "./unfinished.ts";
 
 /**
  * Connects to another host as root with the system's OpenSSH. It never prompts, and authenticates with root's keys or
@@ -194,7 +195,7 @@ export function filesByCommand(
     text: (path) => read(["cat"], path),
     list: async (path) => ((await read(["ls", "-A"], path)) ?? "").split("\n").filter(Boolean).sort(),
     write: async (path, content, mode) => {
-      const unfinished = `${path}.tailmox-${process.pid}`;
+      const unfinished = unfinishedPath(path);
       const bytes = typeof content === "string" ? bytesOf(content) : content;
       const size = String(bytes.length);
       // One command does it all, because each command costs two round trips. It checks the size, because sshd simply

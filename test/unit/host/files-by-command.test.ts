@@ -67,6 +67,16 @@ test("removing a file also removes the temporary files of a killed run", async (
   }
 });
 
+test("one process can write the same file several times at once", async () => {
+  const texts = ["a", "b", "c", "d"].map((letter) => letter.repeat(100_000));
+  for (const host of [files, localTransport("here")]) {
+    const path = join(dir, "at-once/script");
+    await Promise.all(texts.map((text) => host.write(path, text, 0o600)));
+    expect(texts.includes((await host.text(path)) ?? "")).toBe(true);
+    expect(await host.list(join(dir, "at-once"))).toEqual(["script"]);
+  }
+});
+
 test("a file is synced before the rename and its directory afterwards, and a partial one is removed", async () => {
   const bin = join(dir, "bin");
   for (const program of ["head", "mv", "sync"]) {
@@ -85,8 +95,9 @@ test("a file is synced before the rename and its directory afterwards, and a par
   );
   const path = join(dir, "etc/hosts");
   await logged.write(path, "text\n", 0o644);
-  const unfinished = `${path}.tailmox-${process.pid}`;
-  expect((await readFile(join(dir, "log"), "utf8")).trim().split("\n")).toEqual([
+  const log = await readFile(join(dir, "log"), "utf8");
+  const unfinished = `${path}${/\.tailmox-[\d-]+/.exec(log)?.[0]}`;
+  expect(log.trim().split("\n")).toEqual([
     "head -c 5",
     `sync ${unfinished}`,
     `mv -f -T ${unfinished} ${path}`,
