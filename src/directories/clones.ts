@@ -2,7 +2,7 @@
 
 import type { Cluster } from "../cluster/cluster.ts";
 import { CLUSTER_FILES, readClusterFacts } from "../cluster/guests/cluster-facts.ts";
-import { reasonOf } from "../errors.ts";
+import { obstacleOf, reasonOf } from "../errors.ts";
 import { listed } from "../format.ts";
 import type { Step } from "../host/step.ts";
 import type { Placed } from "../placement/assess.ts";
@@ -74,7 +74,7 @@ export async function mountClone(
 ) {
   let store = await readStore(cluster, node);
   if (!store.find(clone)) {
-    const { use: _, ...version } = clone;
+    const { use: _, ordinal: __, ...version } = clone;
     await store.get(version).derive(clone);
     store = await readStore(cluster, node);
   }
@@ -135,9 +135,26 @@ export async function findUnused(cluster: Cluster, { node, volumes }: Store): Pr
   );
 }
 
-/** Whether a clone has changes that its origin has not got. */
+/**
+ * Returns the ordinal of the live clone that a failover takes. It joins the newest clone of the version, unless that is
+ * saved data, which the owner may have discarded. It only reads.
+ */
+export async function chooseOrdinal(cluster: Cluster, store: Store, { id, version }: MirrorUse) {
+  const newest = store.volumes
+    .filter((one) => one.id === id && one.use === "live" && one.version?.name === version.name)
+    .sort((a, b) => (a.ordinal ?? 1) - (b.ordinal ?? 1))
+    .at(-1);
+  if (!newest || !(await findUnused(cluster, store)).includes(newest)) return newest?.ordinal;
+  // A clone that cannot be listed counts as saved data.
+  let isSaved = true;
+  await obstacleOf(async () => {
+    isSaved = await hasOwnChanges(store.node, newest);
+  });
+  return isSaved ? (newest.ordinal ?? 1) + 1 : newest.ordinal;
+}
+
+/** Whether a mounted clone has changes that its origin has not got. */
 async function hasOwnChanges(node: PveNode, clone: MirrorVolume): Promise<boolean> {
-  await mountVolume(node, clone, "mount");
   const [base, now] = await Promise.all([readBase(node, clone), listTree(filesOf(node, clone))]);
   return changedSince(base.entries, now.entries).length > 0;
 }
@@ -153,7 +170,9 @@ export interface UnusedClones {
 export async function sortUnused(cluster: Cluster, store: Store, mirror: Mirror): Promise<UnusedClones> {
   const unused: UnusedClones = { returned: [], saved: [] };
   for (const clone of (await findUnused(cluster, store)).filter(({ id }) => id === mirror.id)) {
-    const isSaved = mirror.saved?.includes(filesPathOf(clone)) || (await hasOwnChanges(store.node, clone));
+    const isOnRecord = mirror.saved?.includes(filesPathOf(clone));
+    if (!isOnRecord) await mountVolume(store.node, clone, "mount");
+    const isSaved = isOnRecord || (await hasOwnChanges(store.node, clone));
     unused[isSaved ? "saved" : "returned"].push(clone);
   }
   return unused;

@@ -100,6 +100,8 @@ export interface MirrorUse {
   readonly timeMs: number;
   /** All complete versions, oldest first. */
   readonly versions: readonly MirrorVersion[];
+  /** That of its live clone. Only the plan of a real failover has it. */
+  readonly ordinal?: number | undefined;
 }
 
 /** A mirror that is this far behind is not being updated. */
@@ -134,8 +136,12 @@ export function findMirror(
     .sort((a, b) => b.rest.length - a.rest.length)[0];
 }
 
-export function liveCloneOf({ id, version }: Pick<MirrorUse, "id" | "version">): MirrorName {
-  return { id, version, use: "live" };
+export function liveCloneOf({
+  id,
+  version,
+  ordinal,
+}: Pick<MirrorUse, "id" | "version" | "ordinal">): MirrorName {
+  return { id, version, use: "live", ordinal };
 }
 
 export function livePathOf(use: MirrorUse): string {

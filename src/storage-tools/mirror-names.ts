@@ -5,6 +5,8 @@
  *   tailmox-dir-ID                           receives the files, and is never used by a guest
  *   tailmox-dir-ID.v7-20270108-140500        a version, which is a snapshot of that. On ZFS it has "@" for the dot.
  *   tailmox-dir-ID.live-v7-20270108-140500   a writable clone of a version, for the guests that have failed over
+ *
+ * Further live clones of the same version end in "-2", "-3" and so on.
  */
 
 import { TEST_INFIX } from "./volume-names.ts";
@@ -42,25 +44,29 @@ export interface MirrorName {
   readonly id: string;
   readonly version?: MirrorVersion;
   readonly use?: CloneUse;
+  /** It tells the live clones of one version apart. The first one has none. */
+  readonly ordinal?: number | undefined;
 }
 
-export function mirrorName({ id, version, use }: MirrorName): string {
-  return `${MIRROR_PREFIX}${id}${version ? `.${use ? `${use}-` : ""}${version.name}` : ""}`;
+export function mirrorName({ id, version, use, ordinal }: MirrorName): string {
+  if (!version) return MIRROR_PREFIX + id;
+  return `${MIRROR_PREFIX}${id}.${[use, version.name, ordinal].filter(Boolean).join("-")}`;
 }
 
 const NAME = new RegExp(
-  String.raw`^tailmox-dir-([\da-f]{10})(?:[.@](?:(live|view)-|(\d+)${TEST_INFIX})?(v(\d+)-(\d{8}-\d{6})(-torn)?(-unusual)?))?$`,
+  String.raw`^tailmox-dir-([\da-f]{10})(?:[.@](?:(live|view)-|(\d+)${TEST_INFIX})?(v(\d+)-(\d{8}-\d{6})(-torn)?(-unusual)?)(?:-([1-9]\d*))?)?$`,
 );
 
 export function parseMirrorName(text: string): MirrorName | undefined {
-  const [, id, word, tested, name, serial, stamp = "", torn, unusual] = NAME.exec(text) ?? [];
+  const [, id, word, tested, name, serial, stamp = "", torn, unusual, ordinal] = NAME.exec(text) ?? [];
   if (id === undefined || name === undefined) return id === undefined ? undefined : { id };
   const timeMs = Date.parse(stamp.replace(/(\d\d)(\d\d)-(\d\d)(\d\d)(\d\d)$/, "-$1-$2T$3:$4:$5Z"));
   const version = { name, serial: Number(serial), timeMs, isTorn: !!torn, isUnusual: !!unusual };
   const use = tested
     ? (`${Number(tested)}-rehearsal` as const)
     : (["live", "view"] as const).find((one) => one === word);
-  return { id, version, ...(use && { use }) };
+  if (ordinal === undefined) return { id, version, ...(use && { use }) };
+  return use === "live" ? { id, version, use, ordinal: Number(ordinal) } : undefined;
 }
 
 /** The versions of one mirror, oldest first. */

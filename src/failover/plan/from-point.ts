@@ -3,12 +3,10 @@
 import { endExchange, endSwitch } from "../../activity/pauses.ts";
 import { hasBreakableLock } from "../../activity/rules.ts";
 import type { Cluster } from "../../cluster/cluster.ts";
-import { mirrorsOf } from "../../directories/clones.ts";
 import { versionAt } from "../../directories/points.ts";
 import { obstacleOf, reasonOf } from "../../errors.ts";
 import { withoutMark } from "../../format.ts";
 import type { Left, Placed } from "../../placement/assess.ts";
-import { type MirrorUse, redirected } from "../../placement/directories.ts";
 import { readSetup } from "../../pve/guests/guest.ts";
 import type { PveNode } from "../../pve/nodes.ts";
 import type { SettingChange } from "../../state/records/adjustments.ts";
@@ -22,6 +20,7 @@ import { planSwitch } from "../../versions/plan-switch.ts";
 import { parseTime } from "../../versions/times.ts";
 import type { DiskVersion, Versions } from "../../versions/version.ts";
 import { prepareStart, switchDisks } from "../make-live.ts";
+import { withMirrorUses } from "./directories.ts";
 
 /** Finds the point that `word` means for each guest on its new node. A guest without one must not start from its replica. */
 export async function withPoints<T extends Placed & { readonly changes: readonly SettingChange[] }>(
@@ -61,24 +60,10 @@ function withMirrorsAt<T extends Placed & { readonly changes: readonly SettingCh
   planned: T,
   timeMs: number,
 ): T {
-  const earlier = (use: MirrorUse): MirrorUse => {
+  return withMirrorUses(planned, (use) => {
     const version = versionAt(use.versions, timeMs) ?? use.versions[0] ?? use.version;
     return version === use.version ? use : { ...use, version, timeMs: version.timeMs };
-  };
-  const redirect = <Change extends SettingChange>(change: Change): Change => ({
-    ...change,
-    value: mirrorsOf(planned).reduce(
-      (value, use) => value?.replace(redirected(use), () => redirected(earlier(use))),
-      change.value,
-    ),
   });
-  return {
-    ...planned,
-    adjustments: planned.adjustments.map((one) =>
-      one.mirrors ? { ...redirect(one), mirrors: one.mirrors.map(earlier) } : one,
-    ),
-    changes: planned.changes.map(redirect),
-  };
 }
 
 /** Takes a guest that has been reassigned back to a snapshot, or to its last complete sync. It can be repeated. */

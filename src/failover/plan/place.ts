@@ -48,6 +48,7 @@ import {
 } from "../../versions/outdated.ts";
 import type { DiskVersion } from "../../versions/version.ts";
 import { planRestores, type Restore, readRestorable, restoreRemarks } from "../from-backup/restore-plan.ts";
+import { withClones } from "./directories.ts";
 import { withPoints } from "./from-point.ts";
 import { haObstacle } from "./frozen.ts";
 import { holdForServers, withBackupGaps } from "./storages.ts";
@@ -174,7 +175,9 @@ export async function planStarts(
   const { from } = allowances;
   const chosen =
     from === undefined ? { placed: planned, left: [] } : await withPoints(cluster, planned, from);
-  return { placed: chosen.placed, left: [...left, ...tooLarge, ...chosen.left, ...blocked] };
+  // A test has clones of its own.
+  const final = survey.supposed ? { ...chosen, left: [] } : await withClones(cluster, chosen.placed);
+  return { placed: final.placed, left: [...left, ...tooLarge, ...chosen.left, ...final.left, ...blocked] };
 }
 
 function placeAllowed(
