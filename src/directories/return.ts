@@ -37,7 +37,7 @@ import {
   isCopy,
   missingIn,
 } from "../storage-tools/rsync/listing.ts";
-import { filesOf, forgetBase, isUnmounted, readBase, readStore, writeBase } from "./store.ts";
+import { filesOf, forgetBase, isUnmounted, readBase, readStore, recordedMount, writeBase } from "./store.ts";
 
 /** A clone, and the directory on another node to which its files return. */
 export interface Return {
@@ -109,9 +109,13 @@ export class Returning {
     ]);
     const { origin } = base;
     const isOrigin = origin?.node === to.name && origin.path === what.path;
-    if (isOrigin && isUnmounted(origin.mount, home.mount))
+    // The origin of a clone is another clone after two failovers in a row, and is forgotten while all files are sent.
+    const mount = isOrigin
+      ? origin.mount
+      : recordedMount((await readClusterFacts(this.cluster.here)).mirrors, to.name, what.path);
+    if (mount !== undefined && isUnmounted(mount, home.mount))
       throw refusal(
-        `nothing is mounted on ${origin.mount} on ${to.name}`,
+        `nothing is mounted on ${mount} on ${to.name}`,
         "mount the disk there, and run the same command again",
       );
     const files = filesIn(base.entries);

@@ -6,6 +6,7 @@ import { UserError } from "../errors.ts";
 import { parseJson } from "../host/json.ts";
 import { runOrThrow } from "../host/run.ts";
 import type { PveNode } from "../pve/nodes.ts";
+import type { Mirror } from "../state/records/mirrors.ts";
 import { driver } from "../storage/disks.ts";
 import { findVolume, type MirrorPool, type MirrorVolume } from "../storage/mirrors/volumes.ts";
 import { storageFailure } from "../storage-tools/command.ts";
@@ -80,6 +81,13 @@ export function forgetBase(node: PveNode, name: MirrorName): Promise<void> {
     const argv = ["sync", "-f", mountPointOf(name)] as const;
     await runOrThrow(writer, argv, (_, __, result) => storageFailure(node.name, argv, result));
   });
+}
+
+/** The mount point of the file system on which the passes of `node` have last found a directory, or the one around it. */
+export function recordedMount(mirrors: readonly Mirror[], node: string, path: string): string | undefined {
+  return mirrors
+    .filter((one) => one.node === node && one.found && `${path}/`.startsWith(`${one.path}/`))
+    .sort((a, b) => b.path.length - a.path.length || (b.triedMs ?? 0) - (a.triedMs ?? 0))[0]?.found?.mount;
 }
 
 /** Whether a directory that was on a file system mounted at `was` is now on the one below that. */
