@@ -21,7 +21,7 @@ import { editPveFile } from "../pve/files/write.ts";
 import type { GuestId, GuestSetup } from "../pve/guests/guest.ts";
 import type { PveNode } from "../pve/nodes.ts";
 import { needOf } from "../pve/traits/config-keys.ts";
-import { changeSettings, readAdjustments } from "../state/records/adjustments.ts";
+import { changeSettings, readAdjustments, type SettingChange } from "../state/records/adjustments.ts";
 import type { Mirror } from "../state/records/mirrors.ts";
 import { deleteVolume, type MirrorVolume, mountVolume } from "../storage/mirrors/volumes.ts";
 import { cloneAt, filesPathOf, type MirrorName, mirrorName } from "../storage-tools/mirror-names.ts";
@@ -125,9 +125,14 @@ export async function findUnused(cluster: Cluster, { node, volumes }: Store): Pr
   const { members } = await cluster.config();
   // A guest that is in the middle of its failback is on another node already.
   const users = await Promise.all([...members.keys()].map((name) => readUsers(cluster, name)));
-  const recorded = (await readAdjustments(node)).flatMap(({ adjustments }) =>
-    adjustments.map(({ was = "" }) => was),
-  );
+  const records = await readAdjustments(node);
+  const recorded = records.flatMap(({ guest, adjustments }, index) => {
+    const earlier = records.slice(0, index).flatMap((one) => (one.guest === guest ? one.adjustments : []));
+    // A failover that has given a guest its original directory again has done the work of a failback.
+    const isReturn = ({ key, value }: SettingChange) =>
+      value !== undefined && earlier.some((one) => one.key === key && one.was === value);
+    return adjustments.flatMap((one) => (isReturn(one) ? [] : (one.was ?? [])));
+  });
   return live.filter(
     (clone) =>
       !users.some((one) => one.has(mirrorName(clone))) &&

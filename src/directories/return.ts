@@ -11,6 +11,7 @@ import { readClusterFacts } from "../cluster/guests/cluster-facts.ts";
 import { UserError } from "../errors.ts";
 import { counted, size, timeStamp } from "../format.ts";
 import { clock } from "../host/clock.ts";
+import type { Reader } from "../host/host.ts";
 import { interrupted, stopAsked } from "../host/interrupt.ts";
 import { sourcesOf } from "../placement/directories.ts";
 import type { GuestSetup } from "../pve/guests/guest.ts";
@@ -77,6 +78,12 @@ export async function findReturns(
 
 function refusal(likely: string, fix: string): UserError {
   return new UserError("E_MOVE", "a directory cannot be brought back", { likely, fix });
+}
+
+/** The directories in SET_ASIDE that failbacks have made in the minute of `sinceMs` or later. */
+export async function listSetAside(node: Reader, path: string, sinceMs: number): Promise<string[]> {
+  const names = await node.list(`${path}/${SET_ASIDE}`);
+  return names.filter((name) => /^\d{8}-\d{4}-\d+$/.test(name) && name > timeStamp(sinceMs));
 }
 
 /** One return, from its plan to its end. */
@@ -218,9 +225,8 @@ export class Returning {
   private async listSetAside(): Promise<string[]> {
     const { to, what } = this;
     const since = timeStamp(what.clone.version?.timeMs ?? 0);
-    const names = await to.list(`${what.path}/${SET_ASIDE}`);
-    return names.filter(
-      (name) => /^\d{8}-\d{4}-\d+$/.test(name) && (name > since || this.setAside.includes(name)),
+    return (await listSetAside(to, what.path, 0)).filter(
+      (name) => name > since || this.setAside.includes(name),
     );
   }
 

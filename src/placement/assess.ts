@@ -95,6 +95,8 @@ export function assessOnNodes(
     Number(one.source.kind === "none" && !replicaNodes(cluster, guest).includes(one.node)),
     Number(one.source.kind === "none" && !couldHoldReplica(one, nodes)),
     one.adjustments.filter(isRisky).length,
+    // The mirror of a clone has newer files than the directory that the guest has left behind.
+    one.adjustments.filter(({ kind, mirrors }) => kind === "directory" && !mirrors).length,
     -dataTime(one),
     one.obstacles.length,
     one.unknowns.length,

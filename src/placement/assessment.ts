@@ -62,7 +62,7 @@ export interface Adjustment {
   readonly value: string | undefined;
   /**
    * - "data": a disk, a bind mount or a shared directory is left out
-   * - "directory": a directory is replaced with its mirror
+   * - "directory": a directory is replaced with its mirror, or a clone of that with the original directory
    * - "script": a hookscript or cloud-init snippet is left out
    * - "device": a passed-through device is left out
    * - "cd": a drive is emptied or left out
@@ -171,6 +171,21 @@ export interface AssessOptions {
   readonly home?: NodeFacts;
   /** What `readBackups` has found. A backup is the source on a node that does not have the system disk. */
   readonly backups?: ReadonlyMap<string, NodeBackups>;
+  /** What `readOriginals` has found. Without it, a guest lacks its directories on the node from which it has failed over. */
+  readonly originals?: readonly OriginalDirectory[];
+}
+
+/** A setting that a guest had on `node` before it failed over to clones, and whose directories are still there. */
+export interface OriginalDirectory {
+  readonly guest: string;
+  readonly node: string;
+  readonly key: string;
+  readonly value: string;
+  readonly paths: readonly string[];
+  /** The time since the guest left them. */
+  readonly ageMs: number;
+  /** An interrupted failback has replaced some of their files, which may not match the others. */
+  readonly isMixed: boolean;
 }
 
 /** Whether the guest's services may do damage with this adjustment, such as by writing to an empty mount point. */

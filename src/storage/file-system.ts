@@ -1,6 +1,7 @@
 /** Which file system a directory is on, and which pool of guests lies below that. Proxmox knows neither. */
 
 import type { Reader } from "../host/host.ts";
+import { declareReading } from "../host/read-only.ts";
 import { commandFailed, runOrThrow } from "../host/run.ts";
 import { unix } from "../host/unix-text.ts";
 import type { Section } from "../pve/files/section-file.ts";
@@ -31,6 +32,17 @@ export async function readFileSystem(
   if (free === undefined) throw commandFailed(node)(argv.join(" "), "its output has no sizes", result);
   const space = { freeBytes: Number(free), totalBytes: Number(total) };
   return { type, source, space, storage: await poolBelow(node, storages, source) };
+}
+
+const FIND_MOUNT = declareReading(["findmnt", "-no", "TARGET", "-T"] as const);
+
+/** The mount point of the file system that has `path`. Throws E_COMMAND_FAILED. */
+export async function readMountPoint(node: Reader, path: string): Promise<string> {
+  const { stdout } = await runOrThrow(node, [...FIND_MOUNT, path], commandFailed(node), {
+    timeoutMs: 20_000,
+  });
+  // File systems that are mounted on top of each other have a line each.
+  return stdout.trimEnd().split("\n").at(-1) || "/";
 }
 
 async function poolBelow(

@@ -26,7 +26,6 @@ import {
 import { type NodeFacts, readNodeFacts } from "../../placement/node-facts.ts";
 import { withPlaceholders } from "../../placement/placeholders.ts";
 import type { Outage } from "../../placement/storage-fate.ts";
-import type { NodeBackups } from "../../pve/guests/backups.ts";
 import { nextSettings, snapshotNames, volumesOf } from "../../pve/guests/config.ts";
 import { byBootOrder, type GuestSetup } from "../../pve/guests/guest.ts";
 import type { ClusterTask } from "../../pve/guests/guests.ts";
@@ -48,7 +47,7 @@ import {
 } from "../../versions/outdated.ts";
 import type { DiskVersion } from "../../versions/version.ts";
 import { planRestores, type Restore, readRestorable, restoreRemarks } from "../from-backup/restore-plan.ts";
-import { withClones } from "./directories.ts";
+import { readOriginals, withClones } from "./directories.ts";
 import { withPoints } from "./from-point.ts";
 import { haObstacle } from "./frozen.ts";
 import { holdForServers, withBackupGaps } from "./storages.ts";
@@ -158,7 +157,9 @@ export async function planStarts(
     ),
   );
   const backups = await readRestorable(cluster, remaining, unreplicated, target);
-  const allowed = placeAllowed(survey, guests, allowances, fixed, backups);
+  // A test must not write to a guest's original directory.
+  const originals = survey.supposed ? [] : await readOriginals(cluster, survey.facts, remaining, guests);
+  const allowed = placeAllowed(survey, guests, allowances, fixed, { backups, originals });
   const { placed, left } = survey.supposed ? allowed : holdForServers(survey, backups, allowed);
   const { restores, left: tooLarge } = await planRestores(
     cluster,
@@ -185,10 +186,16 @@ function placeAllowed(
   guests: readonly GuestSetup[],
   allowances: Allowances,
   fixed: ReadonlyMap<string, string>,
-  backups: ReadonlyMap<string, NodeBackups>,
+  found: Pick<AssessOptions, "backups" | "originals">,
 ): { readonly placed: Planned[]; readonly left: Left[] } {
   const { acceptRisks, yes, changeHardware = false, bridgeMap = new Map(), avoided } = allowances;
-  const options = { overcommit: acceptRisks.includes("memory"), changeHardware, bridgeMap, avoided, backups };
+  const options = {
+    overcommit: acceptRisks.includes("memory"),
+    changeHardware,
+    bridgeMap,
+    avoided,
+    ...found,
+  };
   const { placed, left } = place(
     { ...survey, facts: asFrozen(survey.facts, guests) },
     guests,
@@ -200,7 +207,7 @@ function placeAllowed(
     return { placed: placed.map((one) => complete(survey, one)), left: left.map(withAdvice) };
   // The memory of these guests is free for the others.
   const others = guests.filter((guest) => !refused.some((one) => one.guest === guest));
-  const rest = placeAllowed(survey, others, allowances, fixed, backups);
+  const rest = placeAllowed(survey, others, allowances, fixed, found);
   return { placed: rest.placed, left: [...rest.left, ...refused.map(leaveForData)] };
 }
 

@@ -5,7 +5,7 @@ import { unix } from "../../host/unix-text.ts";
 import { needOf } from "../../pve/traits/config-keys.ts";
 import { REPLICATE_DIRECTORIES } from "../../state/settings/keys.ts";
 import { cloneAt } from "../../storage-tools/mirror-names.ts";
-import { type Adjustment, dataTimeOf, type Source } from "../assessment.ts";
+import { type Adjustment, dataTimeOf, type OriginalDirectory, type Source } from "../assessment.ts";
 import {
   BEHIND_MS,
   type DirectorySource,
@@ -31,12 +31,32 @@ export function useMirrors(context: Context, source: Source): void {
       .filter(({ line, id }) => !kept.includes(line) && !isLeftOutByChoice(cluster, guest, id))
       .flatMap((one) => findMirror(cluster, route, node.mirrors ?? [], one) ?? []);
     const lines = (settings.get(key) ?? "").split("\n");
-    const changed =
-      uses.length > 0
-        ? withMirrors(context, omission, lines, uses, dataTimeOf(source) ?? 0)
-        : withoutClones(context, omission, sources);
-    adjustments.set(key, changed);
+    const original = context.options.originals?.find(
+      (one) => one.guest === guest.id && one.node === node.name && one.key === key,
+    );
+    if (uses.length > 0)
+      adjustments.set(key, withMirrors(context, omission, lines, uses, dataTimeOf(source) ?? 0));
+    else if (original) adjustments.set(key, withOriginal(context, omission, original));
+    else adjustments.set(key, withoutClones(context, omission, sources));
   }
+}
+
+/** The owner has to accept these files under the same condition as those of a mirror that is behind. */
+function withOriginal(
+  { node, origin, remarks }: Context,
+  omission: Adjustment,
+  { value, ageMs, isMixed, ...original }: OriginalDirectory,
+): Adjustment {
+  const paths = listed(original.paths);
+  const mixed = isMixed ? ", an interrupted failback has replaced some of them" : "";
+  const why = `the files in ${paths} on ${node.name} are from before its failover ${longTime(ageMs)} ago${mixed}, and the latest ones are only on ${origin}`;
+  const changed = { ...omission, value, why, fix: `tailmox failback ${node.name}` };
+  if (isMixed || ageMs > BEHIND_MS) {
+    const summary = { without: `the latest files in ${paths}` };
+    return { ...changed, code: "not-synced", summary, until: "it has failed back" };
+  }
+  remarks.add(why);
+  return { ...changed, code: undefined, kind: "directory", summary: { with: `its original ${paths}` } };
 }
 
 /** The node from which a guest has failed over gets the files of its clones only in the failback. */

@@ -74,6 +74,10 @@ export const programs: Record<string, Program> = {
     node.write(file, listingOf(node, path));
     return "";
   },
+  findmnt({ node, args: [, , , path = ""] }) {
+    if (!node.trees.inodeAt(path)) throw new Exit("");
+    return `${node.trees.locate(path).mount.path}\n`;
+  },
   async "hold-still.sh"({ node, sleep, args: [file = "", seconds] }) {
     node.write(file, "");
     for (let leftMs = 1_000 * Number(seconds); leftMs > 0 && node.has(file); leftMs -= 50) await sleep(50);

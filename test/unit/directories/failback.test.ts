@@ -203,25 +203,6 @@ onBoth("a second outage right after the failback starts from the files that came
   expect(atHome(owner)).toEqual({ ...AWAY, "2026/again.jpg": "again" });
 });
 
-onThin(
-  "if the stand-in is lost too, the guests go on with the files at home, and the owner learns of the others",
-  async (owner) => {
-    await afterOutage(owner);
-    await owner.later();
-    await owner.sim.crash("pve2");
-    expect(await owner.type("failover pve2 --all", "pve1")).toContain(
-      `the latest files of ${PHOTOS} are only on pve2`,
-    );
-    await owner.type("failover pve2 --all --accept-risk missing-data", "pve1");
-    await owner.type("failback", "pve1");
-    await owner.sim.boot("pve2");
-    await owner.later();
-    await owner.settle();
-    const saved = /may not have come home, and is in (\S+)/.exec(await owner.type("doctor"))?.[1];
-    expect([owner.seenBy("100"), owner.files(saved, owner.away)]).toEqual([ALBUM, AWAY]);
-  },
-);
-
 onThreeSites("the files outlast the stand-in too, and come home from a third node", async (owner) => {
   await owner.withPhotos(["100", "101"], { replicas: ["pve2", "pve3"] });
   await owner.failOver();
