@@ -2,8 +2,10 @@
  * Brings the files of a live clone back to the directory of which it is a copy.
  *
  * Directories are the unit, because the files in one belong together: a database is ruined by a write-ahead log from
- * another history. Each directory that is sent becomes exactly what the clone has, and whatever that replaces or deletes
- * moves into SET_ASIDE. In the end, only those files stay there that the clone has never had.
+ * another history. Each directory that is sent becomes what the clone has, apart from the entries that `findKept` finds
+ * harmless, and whatever that replaces or deletes moves into SET_ASIDE.
+ *
+ * In the end, only those files stay there that the clone has never had.
  */
 
 import type { Cluster } from "../cluster/cluster.ts";
@@ -37,6 +39,7 @@ import {
   filesIn,
   isCopy,
   missingIn,
+  parentOf,
 } from "../storage-tools/rsync/listing.ts";
 import { filesOf, forgetBase, isUnmounted, readBase, readStore, recordedMount, writeBase } from "./store.ts";
 
@@ -78,6 +81,13 @@ export async function findReturns(
 
 function refusal(likely: string, fix: string): UserError {
   return new UserError("E_MOVE", "a directory cannot be brought back", { likely, fix });
+}
+
+/** Whether a file is named after one in `entries`, as "main.db-wal" and "main.db.wal" are after "main.db". */
+function isCompanion(path: string, entries: Entries): boolean {
+  return path
+    .matchAll(/[-.](?=[^/]*$)/g)
+    .some(({ index }) => entries.get(path.slice(0, index))?.type === "f");
 }
 
 /** The directories in SET_ASIDE that failbacks have made in the minute of `sinceMs` or later. */
@@ -166,6 +176,8 @@ export class Returning {
     while (home.entries.has(`${SET_ASIDE}/${stamp}-${number}`)) number += 1;
     const setAside = `${stamp}-${number}`;
     this.setAside.push(setAside);
+    // Without a listing of what home has sent, its own entries look like those that the guests have deleted.
+    const kept = isNew && !this.isInUse ? [] : await this.findKept(now.entries, home.entries, directories);
     let sentBytes = 0;
     const request = {
       from,
@@ -178,6 +190,7 @@ export class Returning {
     const isComplete = await withAdmission({ ...request, kind: "command" }, (grant) =>
       copyTree({
         ...{ from: filesOf(from, what.clone), to: { host: to, path: what.path }, directories, setAside },
+        kept,
         pace: (stream, onBytes) =>
           grant.pace(stream, (count) => {
             sentBytes += count;
@@ -189,6 +202,34 @@ export class Returning {
     );
     if (!isComplete) throw interrupted("between");
     return state;
+  }
+
+  /**
+   * The entries of these directories that only home has ever had, and that can stay. A subdirectory always can. A file
+   * may be the log of any other file in its directory, so it stays only if none of those is replaced or deleted.
+   */
+  private async findKept(clone: Entries, home: Entries, directories: readonly string[]): Promise<string[]> {
+    const sent = new Set(directories);
+    const present = [...home].filter(([path]) => sent.has(parentOf(path)) && path !== SET_ASIDE);
+    // The first transfer may have brought a file that a guest has made after the listing, and deleted since.
+    const isOwn = (path: string) =>
+      !this.known.some((one) => one.has(path)) && (this.isInUse || this.first?.home.has(path) === true);
+    const isDisplaced = ([path, entry]: [string, Entry]) =>
+      entry.type !== "d" && !isOwn(path) && !isCopy(entry, clone.get(path));
+    // A transfer deletes last, so an interrupted one may have replaced a database and left its log.
+    const earlier = (await this.listSetAside()).map((name) => `${SET_ASIDE}/${name}/`);
+    const displaced = filesIn(home).flatMap(([path]) =>
+      earlier.flatMap((prefix) => (path.startsWith(prefix) ? path.slice(prefix.length) : [])),
+    );
+    const disturbed = new Set(
+      [...displaced, ...present.filter(isDisplaced).map(([path]) => path)].map(parentOf),
+    );
+    return present
+      .filter(([path]) => isOwn(path))
+      .filter(
+        ([path, { type }]) => type === "d" || !(disturbed.has(parentOf(path)) || isCompanion(path, clone)),
+      )
+      .map(([path]) => path);
   }
 
   /** Sends the rest once no guest uses the clone. Returns a sentence about the files that stay set aside, if there are any. */

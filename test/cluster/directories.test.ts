@@ -183,6 +183,15 @@ describeLab("the directory of a guest", () => {
     expect(await sh("ls -A ../mirror")).toBe("db\nother\n");
   });
 
+  test("the entries that a failback keeps stay, whatever their names are", async () => {
+    await sh(`mkdir db; echo away >db/db; cd ../mirror; mkdir -p 'db/[a]*' db/a
+      touch 'db/[a]*/file' db/a/file 'db/b\\c' $'db/d\\ne '`);
+    await copy({ directories: ["db"], setAside: "1", kept: ["db/[a]*", "db/b\\c", "db/d\ne "] });
+    expect(await sh("cd ../mirror; find . -type f -print0 | LC_ALL=C sort -z | tr '\\0' '|'")).toBe(
+      `./${SET_ASIDE}/1/db/a/file|./db/[a]*/file|./db/b\\c|./db/d\ne |./db/db|`,
+    );
+  });
+
   test("no link leads a program out of the directory", async () => {
     await sh(`ln -s ../outside to-read; mkdir to-write; echo guest >to-write/secret; echo 1 >file
       cd ../mirror; ln -s ../outside to-write; ln -s ../outside ${SET_ASIDE}; echo old >file`);

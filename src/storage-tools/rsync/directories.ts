@@ -75,6 +75,8 @@ export interface TreeCopy {
   readonly to: Place;
   /** Only the entries of these directories are copied and deleted, without what is in their subdirectories. */
   readonly directories?: readonly string[];
+  /** These entries of the receiver are not deleted. */
+  readonly kept?: readonly string[];
   /** Only these files are copied, if their content differs. */
   readonly verified?: readonly string[];
   /** A directory on the receiver with files that need not be sent. */
@@ -99,13 +101,16 @@ const OPTIONS = [
 
 /** Returns false if `mustStop` has ended it. What has arrived is on the disk. Throws as `listTree` does. */
 export async function copyTree(copy: TreeCopy): Promise<boolean> {
-  const { from, to, directories, verified, basis, setAside } = copy;
+  const { from, to, directories, verified, basis, setAside, kept = [] } = copy;
   const names = verified ?? directories?.map((path) => (path === "" ? "./" : `./${path}/`));
   if (names?.length === 0) return true;
   const list = `/run/tailmox/directory-${Bun.hash(`${from.path} ${to.host.name}`).toString(16)}`;
+  const rules = `${list}-kept`;
   const options = [
     ...OPTIONS,
     ...(names ? [`--files-from=${list}`, "--from0", "--dirs", "--ignore-missing-args"] : ["--recursive"]),
+    // rsync reads the rules at once, so --from0 has to come before them.
+    ...(kept.length > 0 ? ["--from0", `--filter=merge ${rules}`] : []),
     verified ? "--checksum" : "--delete-delay",
     ...(basis === undefined ? [] : ["--copy-dest=/tmp/basis"]),
     ...(setAside === undefined ? [] : [`--backup-dir=${SET_ASIDE}/${setAside}`, `--exclude=/${SET_ASIDE}`]),
@@ -117,6 +122,7 @@ export async function copyTree(copy: TreeCopy): Promise<boolean> {
   };
   return from.host.change(change, async (writer) => {
     if (names) await writer.write(list, nulTerminated(names), 0o600);
+    if (kept.length > 0) await writer.write(rules, nulTerminated(kept.map(protectionOf)), 0o600);
     const stalled = () => failure(to, { exitCode: 1, stderr: "the connection has stalled" });
     const watch = { checkMs: 30_000, mustStop: copy.mustStop, stallMs: STALL_MS, stalled };
     try {
@@ -132,8 +138,14 @@ export async function copyTree(copy: TreeCopy): Promise<boolean> {
       });
     } finally {
       if (names) await writer.remove(list);
+      if (kept.length > 0) await writer.remove(rules);
     }
   });
+}
+
+/** rsync takes a backslash as an escape only in a pattern that has a wildcard. */
+function protectionOf(path: string): string {
+  return `P /${/[*?[]/.test(path) ? path.replace(/[*?[\\]/g, "\\$&") : path}`;
 }
 
 /** Looks for each entry after a copy. Times are not compared, because a file system may round them. Throws E_COPY_FAILED. */

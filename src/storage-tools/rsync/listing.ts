@@ -116,7 +116,7 @@ export function directoriesWith(entries: readonly (readonly [string, Entry])[]):
   return [...new Set(entries.map(([path, { type }]) => (type === "d" ? path : parentOf(path))))];
 }
 
-function parentOf(path: string): string {
+export function parentOf(path: string): string {
   return path.slice(0, Math.max(0, path.lastIndexOf("/")));
 }
 

@@ -23,6 +23,8 @@ interface Offer {
   readonly entries: readonly (readonly [string, Inode])[];
   /** The directories of which it has named all entries. */
   readonly complete: readonly string[];
+  /** What its rules protect from deletion. */
+  readonly kept?: readonly string[];
 }
 
 const optionOf = (options: readonly string[], name: string) =>
@@ -54,7 +56,18 @@ function offerOf(node: SimNode, root: string, options: readonly string[]): Offer
     if (name.endsWith("/") && options.includes("--dirs")) complete.add(path);
   }
   const entries = [...tree].filter(([path]) => named.has(path) || complete.has(parentOf(path)));
-  return { options, entries, complete: [...complete] };
+  return { options, entries, complete: [...complete], kept: protectedBy(node, options) };
+}
+
+function protectedBy(node: SimNode, options: readonly string[]): string[] {
+  const file = options.find((one) => one.startsWith("--filter=merge "))?.slice("--filter=merge ".length);
+  const text = file === undefined ? "" : node.read(file);
+  if (text === undefined) throw new Exit(`rsync: [client] failed to open exclude file ${file}`, 11);
+  const patterns = text
+    .split("\0")
+    .slice(0, -1)
+    .map((rule) => rule.slice("P /".length));
+  return patterns.map((one) => (/[*?[]/.test(one) ? one.replace(/\\(.)/gs, "$1") : one));
 }
 
 type Batch = readonly (readonly [path: string, content: string])[];
@@ -163,13 +176,13 @@ class Receiver {
   }
 
   finish(): void {
-    const { options, complete } = this.offer;
+    const { options, complete, kept = [] } = this.offer;
     const directories = new Set(options.includes("--delete-delay") ? complete : []);
     const surplus = [...openTree(this.node, this.root).keys()].filter(
       (path) => directories.has(parentOf(path)) && !this.offered.has(path) && !isExcluded(options, path),
     );
     this.edit((editor, at) => {
-      for (const path of surplus) this.displace(editor, at, path);
+      for (const path of surplus.filter((one) => !kept.includes(one))) this.displace(editor, at, path);
       for (const [path, { type, modified }] of this.offered)
         if (type === "d") editor.setModified(at(path), modified);
     });

@@ -125,7 +125,7 @@ onBoth("the work of a guest that has stayed at home is kept", async (owner) => {
   expect(await owner.type("failback")).toContain("is also used by guest 101 on pve1");
   expect(atHome(owner)).toEqual({
     ...{ "2025/snow.jpg": "edited", "2026/cake.jpg": "cake", "2026/away.jpg": "away" },
-    "aside/2026/home.jpg": "home",
+    "2026/home.jpg": "home",
   });
 });
 
@@ -259,3 +259,66 @@ onThin(
     expect(aside.map(([, content]) => content).sort()).toEqual(["checkpoint 1", "unsent"]);
   },
 );
+
+onBoth("a folder that only home has stays, also with a guest that is using it", async (owner) => {
+  await owner.withPhotos(["100", "101"]);
+  await owner.failOver("100");
+  owner.writeIn("100", { "2025/snow.jpg": null, "2026": null, "away.jpg": "away" });
+  await owner.bootHome();
+  const own = { "2025/[raw]/a.dng": "raw", "papers/2026/tax.pdf": "tax" };
+  owner.writeIn("101", own);
+  expect(await owner.type("failback")).not.toContain("set aside in");
+  expect(atHome(owner)).toEqual({ "2025/beach.jpg": "beach", "away.jpg": "away", ...own });
+});
+
+onThin("a file that only home has stays in a folder that merely gains files", async (owner) => {
+  await afterOutage(owner, { "2026/unsent.jpg": "unsent" });
+  await owner.type("failback");
+  expect(atHome(owner)).toEqual({ ...AWAY, "2026/unsent.jpg": "unsent" });
+});
+
+onThin("home's log never stays beside a database of the clone, even if that is unchanged", async (owner) => {
+  await owner.withPhotos();
+  owner.put(PHOTOS, { "db/main.db": "mirrored" });
+  await owner.later();
+  owner.put(PHOTOS, { "db/main.db-journal": "unsent" });
+  await owner.failOver();
+  owner.writeIn("100", { "db/main.db-wal": "away" });
+  await owner.bootHome();
+  await owner.type("failback");
+  const database = { "db/main.db": "mirrored", "db/main.db-wal": "away" };
+  expect(atHome(owner)).toEqual({ ...ALBUM, ...database, "aside/db/main.db-journal": "unsent" });
+});
+
+onThin(
+  "a log with a name of its own goes aside although an interrupted run has replaced the rest",
+  async (owner) => {
+    await afterOutage(owner, { "db/CURRENT": "home", "db/7.log": "home" });
+    owner.writeIn("100", { "db/CURRENT": "away", "z/last.jpg": "last", "z/least.jpg": "least" });
+    const stop = owner.sim.clock.every(50, () => {
+      if (owner.home.isOn && owner.files()["db/CURRENT"] === "away") owner.home.crash();
+    });
+    await owner.type("failback");
+    stop();
+    await owner.bootHome();
+    expect(owner.files()).toMatchObject({ "db/CURRENT": "away", "db/7.log": "home" });
+    await owner.type("failback");
+    expect(
+      Object.keys(atHome(owner))
+        .filter((path) => path.includes("db/"))
+        .sort(),
+    ).toEqual(["aside/db/7.log", "aside/db/CURRENT", "db/CURRENT"]);
+  },
+);
+
+onThin("what a guest deletes between the two transfers does not pass for home's own", async (owner) => {
+  await afterOutage(owner);
+  owner.writeIn("100", { "upload/part.jpg": "part", "part.jpg": "part" });
+  const stop = owner.sim.clock.every(50, () => {
+    if (!owner.files()["upload/part.jpg"] || !owner.files()["part.jpg"]) return;
+    owner.writeIn("100", { upload: null, "part.jpg": null });
+    stop();
+  });
+  await owner.type("failback");
+  expect(atHome(owner)).toEqual(AWAY);
+});
