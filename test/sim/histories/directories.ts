@@ -1,3 +1,4 @@
+import { EMPTY_DIRECTORY, MIRRORS_PATH } from "../../../src/storage-tools/mirror-names.ts";
 import { SET_ASIDE } from "../../../src/storage-tools/rsync/directories.ts";
 import { layoutOf, Owner, PHOTOS } from "../../unit/directories/owner.ts";
 import { TORN } from "../programs/directory-copies.ts";
@@ -11,7 +12,9 @@ import { Exit } from "../world.ts";
  *
  * 1. Every other content is at home, where it may be set aside, or in a clone.
  * 2. No guest ever finds a torn file.
- * 3. In the end both guests run at home, the mirror has all that is there, and `doctor` names each clone that is left.
+ * 3. Once all guests have left a clone without its changes, no guest finds those again.
+ * 4. A guest that fails over to home has its original directory.
+ * 5. In the end both guests run at home, the mirror has all that is there, and `doctor` names each clone that is left.
  */
 
 const IDS = ["100", "101"];
@@ -20,6 +23,8 @@ const FOLDERS = ["", "2025/", "2026/", "2026/may/", "db/"];
 class History {
   readonly events: string[] = [];
   private readonly wanted = new Set<string>();
+  /** The contents that are only in clones which all guests have left. */
+  private readonly abandoned = new Set<string>();
   private draws = 0;
 
   constructor(
@@ -102,6 +107,24 @@ class History {
       await this.owner.sim.crash("pve1");
       await this.type(`failover pve1 ${this.pick(["--all", "--all", "100", "101"])}`);
     },
+    "an undo, and home fails at once": async () => {
+      await this.bootAll();
+      await this.type("failback --undo");
+      this.check();
+      await this.actions["home fails"]?.();
+    },
+    "the stand-in is lost": async () => {
+      const { owner } = this;
+      await this.bootAll();
+      // Without a sync, home has no replica from which the guests could start.
+      if (this.below(4) > 0) await owner.later();
+      this.write();
+      await owner.sim.crash("pve2");
+      await this.type(
+        `failover pve2 ${this.pick(["--all", "--all", "100", "101"])} --accept-risk missing-data`,
+        "pve1",
+      );
+    },
     "the nodes boot": () => this.bootAll(),
     "a guest stops": () => this.pct("stop", this.pick(IDS) ?? ""),
     "a guest starts": () => this.pct("start", this.pick(IDS) ?? ""),
@@ -118,7 +141,12 @@ class History {
   async step(): Promise<void> {
     const isAway = IDS.some((id) => this.owner.away.db.guests.get(id)?.node === "pve2");
     const likely = isAway
-      ? ["a failback", "a failback with a power cut"]
+      ? [
+          "a failback",
+          "a failback with a power cut",
+          "an undo, and home fails at once",
+          "the stand-in is lost",
+        ]
       : ["home fails", "home fails", "an hour passes"];
     const name = this.pick([...Object.keys(this.actions), ...likely]) ?? "";
     for (let count = this.below(4); count > 0; count--) this.write();
@@ -130,11 +158,21 @@ class History {
   private check(): void {
     const { owner } = this;
     const inClones = owner.versions(PHOTOS, "live-").flatMap(({ files }) => Object.values(files));
-    const present = new Set([...this.disk.entries.values().map(({ content }) => content), ...inClones]);
-    const [lost] = this.wanted.difference(present);
+    const atHome = new Set(this.disk.entries.values().map(({ content }) => content));
+    const [lost] = this.wanted.difference(atHome).difference(new Set(inClones));
     if (lost !== undefined) throw new Error(`a file has been lost: ${lost}`);
-    for (const id of IDS.filter((one) => owner.sim.runningOn(one).length > 0))
-      if (Object.values(owner.seenBy(id)).includes(TORN)) throw new Error(`a guest has a torn file: ${id}`);
+    for (const id of IDS.filter((one) => owner.sim.runningOn(one).length > 0)) {
+      const seen = new Set(Object.values(owner.seenBy(id)));
+      if (seen.has(TORN)) throw new Error(`a guest has a torn file: ${id}`);
+      const [again] = seen.intersection(this.abandoned);
+      if (again !== undefined) throw new Error(`guest ${id} has a file that was left behind: ${again}`);
+      if (owner.placeOf(id).path === EMPTY_DIRECTORY) throw new Error(`guest ${id} lacks its directory`);
+    }
+    const { home } = owner;
+    const usesClone = (id: string) =>
+      home.db.files.get(home.db.guests.get(id)?.path ?? "")?.includes(MIRRORS_PATH);
+    if (home.canWrite && !IDS.some(usesClone))
+      for (const content of this.wanted.difference(atHome)) this.abandoned.add(content);
   }
 
   async finish(): Promise<void> {
@@ -152,7 +190,7 @@ class History {
       throw new Error("a guest does not run at home");
     if (!Bun.deepEquals(owner.mirrored(), owner.files())) throw new Error("the mirror is not current");
     const doctor = await this.type("doctor");
-    if (owner.versions(PHOTOS, "live-").some(({ name }) => !doctor.includes(`live-${name}`)))
+    if (owner.versions(PHOTOS, "live-").some(({ name }) => !doctor.includes(`live-${name}/`)))
       throw new Error("doctor does not name a clone");
   }
 }
