@@ -1,9 +1,11 @@
 import type { Cluster } from "../cluster/cluster.ts";
+import { obstacleOf } from "../errors.ts";
 import { clock } from "../host/clock.ts";
 import { poll } from "../host/run.ts";
+import { otherPoolsOf } from "../pve/guests/storage.ts";
 import type { PveNode } from "../pve/nodes.ts";
 import { syncNode } from "../pve/publish-address.ts";
-import { findJob } from "../pve/replication/jobs.ts";
+import { findJob, jobsOf } from "../pve/replication/jobs.ts";
 import { driver } from "../storage/disks.ts";
 import { rewireToLeave, settleOn } from "./cards.ts";
 import { needsRestart, restoreSettings, revertSettings } from "./failback.ts";
@@ -173,6 +175,35 @@ async function migrateLinkedClone(cluster: Cluster, migration: Migration): Promi
     throw changed(guest, WRITTEN);
   await cluster.guests.reassign(target, guest);
   await reverse();
+}
+
+/**
+ * An initial sync on ZFS does not bring the snapshots on which the guest's other replicas build, so their jobs would fail
+ * from the target. One run of such a job takes a newer snapshot, which the migration then sends along.
+ */
+export async function renewOtherBases(cluster: Cluster, { guest, source, target }: Migration): Promise<void> {
+  const config = await cluster.config();
+  const jobs = jobsOf(config, guest.id).filter(
+    (job) => job.kind === "zfs" && job.isEnabled && !job.isBeingRemoved,
+  );
+  const scope = { guest: guest.id, otherPools: otherPoolsOf(config, []) };
+  // The migration may be the way off a failing node, so it goes on without this. `doctor` reports a job that then fails.
+  for (const job of jobs.filter((one) => one.target !== target.name))
+    await obstacleOf(async () => {
+      if (!(await cluster.isOnline(job.target))) return;
+      const nodes = [source, target, await cluster.node(job.target)];
+      const [disks, arrived, replicas] = await Promise.all(
+        nodes.map((node) => driver.volumesOf(node, scope)),
+      );
+      const lacksBase = disks?.values().some(({ name, snapshots }) => {
+        const has = (volumes: typeof disks | undefined, guid: string) =>
+          volumes?.get(name)?.snapshots.some((one) => one.guid === guid) === true;
+        const at = snapshots.findLastIndex(({ guid }) => has(replicas, guid));
+        const [base, ...later] = at < 0 ? [] : snapshots.slice(at);
+        return base && !has(arrived, base.guid) && later.some(({ guid }) => has(arrived, guid));
+      });
+      if (lacksBase) await driver.sync(cluster, source, job.id);
+    });
 }
 
 /** Replicates the latest changes. A long run is repeated, because the guest has written more in the meantime. */

@@ -43,7 +43,7 @@ import { offloadWarnings } from "../tailnet/cli/offload.ts";
 import { makeRoomFor, spaceNotes, unlessFull } from "./arrival.ts";
 import { forgetReturned, prepareCards, settleAnywhere, settleOn } from "./cards.ts";
 import { removeOldCloudInit } from "./cloud-init.ts";
-import { catchUp, migrateDirectly, migrateOffline, type Outcome } from "./direct.ts";
+import { catchUp, migrateDirectly, migrateOffline, type Outcome, renewOtherBases } from "./direct.ts";
 import { shares } from "./directories.ts";
 import { endFailback, forgetOrigin, formatFailback, needsRestart, restoreSettings } from "./failback.ts";
 import { settleHandover } from "./handover.ts";
@@ -207,6 +207,7 @@ async function migrateGuest(
   if (!isOnTarget) {
     await driver.zfsGuard.keepBases(target, await readFailovers(cluster.here, guest.id));
     await unlessFull(cluster, migration, () => makeRoomFor(cluster, migration));
+    if (initialSyncs && !unfinished) await renewOtherBases(cluster, migration);
     await removeOldCloudInit(cluster, guest, target, migration.fullCopy?.wayHome?.landings);
     await forgetOrigin(cluster, guest);
     if (hasPlaceholder(guest)) await createEmptyDirectory(target);
