@@ -7,6 +7,7 @@ import type { PveNode } from "../pve/nodes.ts";
 import { syncNode } from "../pve/publish-address.ts";
 import { findJob, jobsOf } from "../pve/replication/jobs.ts";
 import { driver } from "../storage/disks.ts";
+import { propertiesOn } from "../storage/properties.ts";
 import { rewireToLeave, settleOn } from "./cards.ts";
 import { needsRestart, restoreSettings, revertSettings } from "./failback.ts";
 import { planCopyBack } from "./full-copy.ts";
@@ -182,10 +183,9 @@ async function migrateLinkedClone(cluster: Cluster, migration: Migration): Promi
  * from the target. One run of such a job takes a newer snapshot, which the migration then sends along.
  */
 export async function renewOtherBases(cluster: Cluster, { guest, source, target }: Migration): Promise<void> {
+  if (!propertiesOn(guest.pools).hasProxmoxJobs) return;
   const config = await cluster.config();
-  const jobs = jobsOf(config, guest.id).filter(
-    (job) => job.kind === "zfs" && job.isEnabled && !job.isBeingRemoved,
-  );
+  const jobs = jobsOf(config, guest.id).filter((job) => job.isEnabled && !job.isBeingRemoved);
   const scope = { guest: guest.id, otherPools: otherPoolsOf(config, []) };
   // The migration may be the way off a failing node, so it goes on without this. `doctor` reports a job that then fails.
   for (const job of jobs.filter((one) => one.target !== target.name))
