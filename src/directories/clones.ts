@@ -2,7 +2,7 @@
 
 import type { Cluster } from "../cluster/cluster.ts";
 import { CLUSTER_FILES, readClusterFacts } from "../cluster/guests/cluster-facts.ts";
-import { reasonOf } from "../errors.ts";
+import { obstacleOf, reasonOf } from "../errors.ts";
 import { listed } from "../format.ts";
 import type { Step } from "../host/step.ts";
 import type { Placed } from "../placement/assess.ts";
@@ -21,7 +21,7 @@ import { editPveFile } from "../pve/files/write.ts";
 import type { GuestId, GuestSetup } from "../pve/guests/guest.ts";
 import type { PveNode } from "../pve/nodes.ts";
 import { needOf } from "../pve/traits/config-keys.ts";
-import { changeSettings, readAdjustments } from "../state/records/adjustments.ts";
+import { changeSettings, readAdjustments, type SettingChange } from "../state/records/adjustments.ts";
 import type { Mirror } from "../state/records/mirrors.ts";
 import { deleteVolume, type MirrorVolume, mountVolume } from "../storage/mirrors/volumes.ts";
 import { cloneAt, filesPathOf, type MirrorName, mirrorName } from "../storage-tools/mirror-names.ts";
@@ -74,7 +74,7 @@ export async function mountClone(
 ) {
   let store = await readStore(cluster, node);
   if (!store.find(clone)) {
-    const { use: _, ...version } = clone;
+    const { use: _, ordinal: __, ...version } = clone;
     await store.get(version).derive(clone);
     store = await readStore(cluster, node);
   }
@@ -125,9 +125,14 @@ export async function findUnused(cluster: Cluster, { node, volumes }: Store): Pr
   const { members } = await cluster.config();
   // A guest that is in the middle of its failback is on another node already.
   const users = await Promise.all([...members.keys()].map((name) => readUsers(cluster, name)));
-  const recorded = (await readAdjustments(node)).flatMap(({ adjustments }) =>
-    adjustments.map(({ was = "" }) => was),
-  );
+  const records = await readAdjustments(node);
+  const recorded = records.flatMap(({ guest, adjustments }, index) => {
+    const earlier = records.slice(0, index).flatMap((one) => (one.guest === guest ? one.adjustments : []));
+    // A failover that has given a guest its original directory again has done the work of a failback.
+    const isReturn = ({ key, value }: SettingChange) =>
+      value !== undefined && earlier.some((one) => one.key === key && one.was === value);
+    return adjustments.flatMap((one) => (isReturn(one) ? [] : (one.was ?? [])));
+  });
   return live.filter(
     (clone) =>
       !users.some((one) => one.has(mirrorName(clone))) &&
@@ -135,9 +140,26 @@ export async function findUnused(cluster: Cluster, { node, volumes }: Store): Pr
   );
 }
 
-/** Whether a clone has changes that its origin has not got. */
+/**
+ * Returns the ordinal of the live clone that a failover takes. It joins the newest clone of the version, unless that is
+ * saved data, which the owner may have discarded. It only reads.
+ */
+export async function chooseOrdinal(cluster: Cluster, store: Store, { id, version }: MirrorUse) {
+  const newest = store.volumes
+    .filter((one) => one.id === id && one.use === "live" && one.version?.name === version.name)
+    .sort((a, b) => (a.ordinal ?? 1) - (b.ordinal ?? 1))
+    .at(-1);
+  if (!newest || !(await findUnused(cluster, store)).includes(newest)) return newest?.ordinal;
+  // A clone that cannot be listed counts as saved data.
+  let isSaved = true;
+  await obstacleOf(async () => {
+    isSaved = await hasOwnChanges(store.node, newest);
+  });
+  return isSaved ? (newest.ordinal ?? 1) + 1 : newest.ordinal;
+}
+
+/** Whether a mounted clone has changes that its origin has not got. */
 async function hasOwnChanges(node: PveNode, clone: MirrorVolume): Promise<boolean> {
-  await mountVolume(node, clone, "mount");
   const [base, now] = await Promise.all([readBase(node, clone), listTree(filesOf(node, clone))]);
   return changedSince(base.entries, now.entries).length > 0;
 }
@@ -153,7 +175,9 @@ export interface UnusedClones {
 export async function sortUnused(cluster: Cluster, store: Store, mirror: Mirror): Promise<UnusedClones> {
   const unused: UnusedClones = { returned: [], saved: [] };
   for (const clone of (await findUnused(cluster, store)).filter(({ id }) => id === mirror.id)) {
-    const isSaved = mirror.saved?.includes(filesPathOf(clone)) || (await hasOwnChanges(store.node, clone));
+    const isOnRecord = mirror.saved?.includes(filesPathOf(clone));
+    if (!isOnRecord) await mountVolume(store.node, clone, "mount");
+    const isSaved = isOnRecord || (await hasOwnChanges(store.node, clone));
     unused[isSaved ? "saved" : "returned"].push(clone);
   }
   return unused;
