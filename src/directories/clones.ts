@@ -2,7 +2,7 @@
 
 import type { Cluster } from "../cluster/cluster.ts";
 import { CLUSTER_FILES, readClusterFacts } from "../cluster/guests/cluster-facts.ts";
-import { obstacleOf, reasonOf } from "../errors.ts";
+import { obstacleOf, reasonOf, UserError } from "../errors.ts";
 import { listed } from "../format.ts";
 import type { Step } from "../host/step.ts";
 import type { Placed } from "../placement/assess.ts";
@@ -11,13 +11,14 @@ import {
   liveCloneOf,
   livePathOf,
   type MirrorUse,
-  mappingIdOf,
+  mappedEntry,
   redirected,
   sourcesOf,
 } from "../placement/directories.ts";
 import { readPveFile } from "../pve/files/pve-files.ts";
-import { editSections, putSections } from "../pve/files/section-file.ts";
+import { parseSections, putSections, type Section } from "../pve/files/section-file.ts";
 import { editPveFile } from "../pve/files/write.ts";
+import { propertiesOf } from "../pve/guests/config.ts";
 import type { GuestId, GuestSetup } from "../pve/guests/guest.ts";
 import type { PveNode } from "../pve/nodes.ts";
 import { needOf } from "../pve/traits/config-keys.ts";
@@ -51,7 +52,7 @@ export function cloneSteps(
           const node = await cluster.node(one.node);
           for (const use of mirrorsOf(one)) {
             await mountClone(cluster, node, liveCloneOf(use), "keep");
-            if (needOf(use.source.key) === "virtiofs") await addMapping(node, use, one.guest.home);
+            if (needOf(use.source.key) === "virtiofs") await mapClone(cluster, node, use);
           }
         } catch (error) {
           failures.set(one.guest.id, reasonOf(error));
@@ -81,29 +82,60 @@ export async function mountClone(
   await mountVolume(node, store.get(clone), way);
 }
 
-/** Proxmox migrates a VM only to a node that its mapping names, so the former node gets an entry too. */
-function addMapping(node: PveNode, use: MirrorUse, former: string): Promise<void> {
-  const id = mappingIdOf(use);
-  const settings = [node.name, former].map(
-    (name) => ["map", `node=${name},path=${livePathOf(use)}`] as const,
+/** Deletes a clone together with the entries of mappings that lead into it. */
+export async function deleteClone(node: PveNode, clone: MirrorVolume): Promise<void> {
+  await deleteVolume(node, clone);
+  await unmapClone(node, clone);
+}
+
+/** Leads a VM's mapping to its clone on this node. A mapping has one entry for each node, which all of its VMs follow. */
+async function mapClone(cluster: Cluster, node: PveNode, use: MirrorUse): Promise<void> {
+  const [{ id }, path] = [use.source, livePathOf(use)];
+  const facts = await readClusterFacts(cluster.here);
+  const present = mappedEntry(facts.mappings.dir, id, node.name)?.get("path");
+  if (present === path) return;
+  const users = (await cluster.guests.list(node.name)).filter(({ settings }) =>
+    sourcesOf(facts, node.name, settings).some((one) => one.id === id),
   );
-  return editPveFile(node, CLUSTER_FILES.dirMappings, `add the directory mapping ${id}`, (text = "") =>
-    putSections(text, [{ type: undefined, id, settings }]),
+  if (present !== undefined && (users.length > 0 || !cloneAt(present)))
+    throw new UserError("E_DIRECTORY", `the mapping ${id} already leads to ${present} on ${node.name}`, {
+      likely: "another VM has failed over with a different version of that directory",
+      fix: "fail over again, with the same --from as for that VM",
+    });
+  await editMappings(node, `add ${node.name} to the directory mapping ${id}`, (mapping) =>
+    mapping.id === id
+      ? [...withoutEntry(mapping, node, ""), ["map", `node=${node.name},path=${path}`]]
+      : mapping.settings,
   );
 }
 
-/** Deletes a clone together with the mappings that lead into it. */
-export async function deleteClone(node: PveNode, clone: MirrorVolume): Promise<void> {
-  await deleteVolume(node, clone);
-  const path = CLUSTER_FILES.dirMappings;
-  if (!(await readPveFile(node, path))?.includes(filesPathOf(clone))) return;
-  await editPveFile(node, path, "remove the directory mappings of a failover", (text = "") =>
-    editSections(text, ({ id, settings }) =>
-      id.startsWith("tailmox-") && settings.some(([, value]) => value.includes(filesPathOf(clone)))
-        ? undefined
-        : {},
-    ),
+/** Proxmox's own migration would otherwise start a VM on a clone that is out of date. */
+export function unmapClone(node: PveNode, clone: MirrorName): Promise<void> {
+  return editMappings(node, "remove a failover's entries from the directory mappings", (mapping) =>
+    withoutEntry(mapping, node, filesPathOf(clone)),
   );
+}
+
+function withoutEntry({ settings }: Section, node: PveNode, pathPrefix: string): Section["settings"] {
+  return settings.filter(([key, value]) => {
+    const entry = propertiesOf(value);
+    return key !== "map" || entry.get("node") !== node.name || !entry.get("path")?.startsWith(pathPrefix);
+  });
+}
+
+async function editMappings(
+  node: PveNode,
+  what: string,
+  settingsOf: (mapping: Section) => Section["settings"],
+) {
+  const changedIn = (text = "") =>
+    parseSections(text).flatMap((mapping) => {
+      const settings = settingsOf(mapping);
+      return Bun.deepEquals(settings, mapping.settings) ? [] : { ...mapping, settings };
+    });
+  const path = CLUSTER_FILES.dirMappings;
+  if (changedIn(await readPveFile(node, path)).length > 0)
+    await editPveFile(node, path, what, (text = "") => putSections(text, changedIn(text)));
 }
 
 /** The guests of a node that use each clone, by the clone's name. */

@@ -37,7 +37,7 @@ import {
   missingIn,
   shown,
 } from "../storage-tools/rsync/listing.ts";
-import { deleteClone, sortUnused, type UnusedClones } from "./clones.ts";
+import { deleteClone, sortUnused, type UnusedClones, unmapClone } from "./clones.ts";
 import { choosePool, claimRoom, noRoom, purposeOf, readSpaces } from "./space.ts";
 import { filesOf, isUnmounted, readBase, readStore, type Store, writeBase } from "./store.ts";
 import { updateMirror, type Wanted } from "./wanted.ts";
@@ -128,6 +128,7 @@ export async function makePass(
 async function tidyClones(cluster: Cluster, mirror: Wanted, { node }: Store, unused: UnusedClones) {
   for (const clone of unused.returned)
     await routinely("its files are at home again, and in a newer version", () => deleteClone(node, clone));
+  for (const clone of unused.saved) await unmapClone(node, clone);
   const saved = unused.saved.length > 0 ? unused.saved.map(filesPathOf) : undefined;
   if (!Bun.deepEquals(saved, mirror.saved)) await updateMirror(cluster, mirror, () => ({ saved }));
 }

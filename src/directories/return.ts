@@ -18,6 +18,7 @@ import { interrupted, stopAsked } from "../host/interrupt.ts";
 import { sourcesOf } from "../placement/directories.ts";
 import type { GuestSetup } from "../pve/guests/guest.ts";
 import type { PveNode } from "../pve/nodes.ts";
+import { needOf } from "../pve/traits/config-keys.ts";
 import type { SettingChange } from "../state/records/adjustments.ts";
 import { withAdmission } from "../storage/admission/admission.ts";
 import { readFileSystem } from "../storage/file-system.ts";
@@ -77,6 +78,14 @@ export async function findReturns(
     );
   });
   return [...new Map(returns.map((one) => [mirrorName(one.clone), one])).values()];
+}
+
+/** A VM on a clone has the same setting as at home, where its mapping leads to the original. */
+export function withVirtiofs(guest: GuestSetup, changes: readonly SettingChange[]): SettingChange[] {
+  const unchanged = [...guest.settings].filter(
+    ([key]) => needOf(key) === "virtiofs" && !changes.some((one) => one.key === key && !one.section),
+  );
+  return [...changes, ...unchanged.map(([key, value]) => ({ key, value }))];
 }
 
 function refusal(likely: string, fix: string): UserError {

@@ -7,7 +7,7 @@ import type { Cluster } from "../cluster/cluster.ts";
 import { readClusterFacts } from "../cluster/guests/cluster-facts.ts";
 import { leftOutOn } from "../cluster/guests/left-out.ts";
 import { readUsers } from "../directories/clones.ts";
-import { findReturns, type Return, Returning } from "../directories/return.ts";
+import { findReturns, type Return, Returning, withVirtiofs } from "../directories/return.ts";
 import { readStore } from "../directories/store.ts";
 import { UserError } from "../errors.ts";
 import { formatGuests, size } from "../format.ts";
@@ -33,7 +33,7 @@ export interface DirectoryReturn {
 export function directoryFinder(cluster: Cluster, target: PveNode, records: readonly AdjustmentRecord[]) {
   const known = new Map<string, Promise<DirectoryReturn>>();
   return async (guest: GuestSetup): Promise<DirectoryReturn[]> => {
-    const changes = leftOutOn(records, guest, target.name)?.changes ?? [];
+    const changes = withVirtiofs(guest, leftOutOn(records, guest, target.name)?.changes ?? []);
     const returns = changes.length > 0 ? await findReturns(cluster, guest, target.name, changes) : [];
     const found = returns.map((one) =>
       known.getOrInsertComputed(mirrorName(one.clone), () => planReturn(cluster, guest, one, target)),

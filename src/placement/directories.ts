@@ -157,11 +157,6 @@ export function livePathOf(use: MirrorUse): string {
   return filesPathOf(liveCloneOf(use)) + use.rest;
 }
 
-/** A VM reaches a directory only through a mapping. The owner's own mapping stays as it is. */
-export function mappingIdOf(use: MirrorUse): string {
-  return `tailmox-${mirrorId("", livePathOf(use))}`;
-}
-
 /** The options of a mount point that Proxmox accepts only for its own volumes, or that are set anew. */
 const DROPPED = ["size", "backup", "quota", "shared", "replicate", "volume", ""];
 
@@ -173,7 +168,8 @@ export function redirected(use: MirrorUse, path = livePathOf(use)): string {
     // Proxmox migrates a container with a bind mount only if that is marked, and its replication fails on any other.
     return [path, ...options.map((pair) => pair.join("=")), "replicate=0", "shared=1"].join();
   }
-  if (needOf(key) === "virtiofs") return line.replace(id, mappingIdOf(use));
+  // The VM mounts the directory by the name of its mapping, so that stays, and the mapping gets an entry for the clone.
+  if (needOf(key) === "virtiofs") return line;
   // With "optional", the container would start on its empty mount point while the clone is not mounted.
   const escaped = path.replace(
     unix(/[\s\\]/g),

@@ -85,9 +85,11 @@ export const EMPTY_DIRECTORY = `${MIRRORS_PATH}/empty`;
 /** The name of the empty tmpfs that takes the place of such an lxc.mount.entry. */
 export const EMPTY_SOURCE = "tailmox-empty";
 
-/** Whether the value of a mount point, of lxc.mount.entry or of virtiofs leads to a clone or to a placeholder. */
+/** Whether the value of a mount point or of lxc.mount.entry leads to a clone or to a placeholder. */
 export function isStandIn(value: string): boolean {
-  return new RegExp(`^${MIRRORS_PATH}/|^${EMPTY_SOURCE} |(^|dirid=)tailmox-[0-9a-f]{10}\\b`, "m").test(value);
+  return value
+    .split("\n")
+    .some((line) => line.startsWith(`${MIRRORS_PATH}/`) || line.startsWith(`${EMPTY_SOURCE} `));
 }
 
 export function mountPointOf(name: MirrorName): string {

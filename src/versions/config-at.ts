@@ -58,7 +58,7 @@ export function configAt(
   const settings = settingsAt(then, snapshot);
   const now = parseGuestConfig(present);
   const standIns = [...settings].flatMap(([key, value]) =>
-    /^(mp\d+|virtiofs\d+|lxc\.mount\.entry)$/.test(key) && isStandIn(value) ? key : [],
+    /^(mp\d+|lxc\.mount\.entry)$/.test(key) && isStandIn(value) ? key : [],
   );
   for (const key of [...sharedCards(settings, now.settings), "tags", "onboot", ...adjusted, ...standIns]) {
     const value = now.settings.get(key);

@@ -13,10 +13,12 @@ import { scriptFile } from "../real/linux-guests.ts";
 import { bringBack, cutPower, HELPERS, sh, show } from "../real/on-default-hosts.ts";
 import { setUpWithEnter } from "../real/setup-with-enter.ts";
 import { recall, remember, tell } from "../real/story.ts";
-import { busyBoxIn } from "../real/writing-guests.ts";
+import { busyBoxIn, vmImage } from "../real/writing-guests.ts";
 
 /** LIBRARY has the whole directory and writes to its database. GALLERY has only the photos in it. */
 const [LIBRARY, GALLERY] = [100, 101];
+/** A VM that adds a line to a file in that directory at each boot, through virtiofs. */
+const SCANNER = 102;
 const DIRECTORY = "/mnt/disk/library";
 const MOUNT_DISK = "lvchange -ay pve/disk; mount /dev/pve/disk /mnt/disk";
 
@@ -32,15 +34,23 @@ const INIT = `trap exit PWR 37
 if [ -d /library/db ]; then while :; do echo '${WRITE}'; usleep 100000; done | ${SQL} & fi
 while :; do sleep 1; done`;
 
+const SCANNER_INIT = `mkdir /scans; mount -t virtiofs scans /scans && echo boot >>/scans/boots; sync
+while :; do sleep 1000; done`;
+
 const CONTAINER =
   "/tmp/template.tar.gz --ostype unmanaged --arch amd64 --memory 64 --onboot 1 --unprivileged 1 --rootfs local-lvm:0.03125";
 
 const HOME = `${HELPERS}
 lvcreate -V 300M -T pve/data -n disk; mkfs.ext4 -q /dev/pve/disk; mkdir /mnt/disk; ${MOUNT_DISK}
-mkdir -p ${DIRECTORY}/{db,photos/{2025,2026,2027}} /srv/films; echo film >/srv/films/film; cd ${DIRECTORY}
+mkdir -p ${DIRECTORY}/{db,scans,photos/{2025,2026,2027}} /srv/films; echo film >/srv/films/film; cd ${DIRECTORY}
 for name in photos/{2025,2026,2027}/{1..10}.jpg; do head -c 200000 /dev/urandom >$name; done
 sqlite3 db/db '${SCHEMA}'; chown -R 100000:100000 . /srv/films; chown 100033 photos/2025/1.jpg
 setfacl -m u:100034:r photos/2025/1.jpg; setfattr -n user.rating -v 5 photos/2025/1.jpg
+pvesh create /cluster/mapping/dir --id scans --map node=pve,path=${DIRECTORY}/scans
+qm create ${SCANNER} --name scanner --memory 192 --kvm 0 --onboot 1 --tablet 0 --boot order=virtio0 \\
+  --virtio0 local-lvm:0.03125 --virtiofs0 scans
+${vmImage(SCANNER_INIT)}
+dd if=/tmp/image of=$(disk ${SCANNER} virtio0) bs=1M conv=sparse,fsync; qm start ${SCANNER}
 ${busyBoxIn("/tmp/template")}
 cp -L --parents /usr/bin/sqlite3 $(ldd /usr/bin/sqlite3 | grep -o '/[^ ]*') .
 ${scriptFile("sbin/init", INIT)}
@@ -98,12 +108,20 @@ async function expectMetadata(hosts: DefaultHosts, host: HostName): Promise<void
 
 async function expectProtected(hosts: DefaultHosts): Promise<void> {
   const isSaid = async () =>
-    (await show(hosts, "first", "tailmox status || true")).includes("Both guests are protected");
+    (await show(hosts, "first", "tailmox status || true")).includes("All 3 guests are protected");
   expect(await waitFor(120_000, 10_000, isSaid)).toBe(true);
+}
+
+/** `directory` is a pattern for where the node has the files of DIRECTORY. */
+async function expectBoots(hosts: DefaultHosts, host: HostName, directory: string, count: number) {
+  const boots = async () => Number(await sh(hosts, host, `cat ${directory}/scans/boots | wc -l || true`));
+  await waitFor(180_000, 2_000, async () => (await boots()) >= count);
+  expect(await boots()).toBe(count);
 }
 
 async function setUp(hosts: DefaultHosts): Promise<void> {
   const { second } = await setUpWithEnter(hosts);
+  await expectBoots(hosts, "first", DIRECTORY, 1);
   expect(second).toMatch(/\/mnt\/disk\/library\s+\(\d/);
   await expectProtected(hosts);
   await show(hosts, "first", "tailmox replicate");
@@ -226,6 +244,7 @@ async function failOver(hosts: DefaultHosts): Promise<void> {
   await addPhotos(hosts, "second", "2027/away.jpg", AWAY_BYTES);
   await sh(hosts, "second", `inside ${GALLERY} 'rm /photos/2027/1.jpg; echo away >/notes/note'`);
   await sql(hosts, "second", "update state set mark = 3");
+  await expectBoots(hosts, "second", `${MIRRORS_PATH}/*.live-*/files`, 2);
 }
 
 const AWAY_BYTES = 20e6;
@@ -253,6 +272,7 @@ async function failBack(hosts: DefaultHosts): Promise<void> {
   await expectMetadata(hosts, "first");
   expect(await sh(hosts, "first", `inside ${GALLERY} 'cat /notes/note /films/film'`)).toBe("away\nfilm\n");
   expect(await sh(hosts, "first", `inside ${LIBRARY} '${ENTRIES}'`)).toBe("/album/1.jpg\nfilm\n");
+  await expectBoots(hosts, "first", DIRECTORY, 3);
 }
 
 async function resume(hosts: DefaultHosts): Promise<void> {
@@ -262,7 +282,8 @@ async function resume(hosts: DefaultHosts): Promise<void> {
 
   // The counter began with the boot.
   expect(await sent()).toBeLessThan(AWAY_BYTES);
-  expect(await sh(hosts, "second", "lvs -o name; zfs list -Ho name; cat /etc/fstab")).not.toContain(".live-");
+  const traces = "lvs -o name; zfs list -Ho name; cat /etc/fstab /etc/pve/mapping/directory.cfg";
+  expect(await sh(hosts, "second", traces)).not.toContain(".live-");
   const newest = await mountPoint(hosts, "");
   const digests = "find photos -type f -exec md5sum {} + | sort";
   expect(await sh(hosts, "second", `cd ${newest}; ${digests}`)).toBe(
@@ -271,17 +292,17 @@ async function resume(hosts: DefaultHosts): Promise<void> {
   await expectProtected(hosts);
 }
 
-tell("two containers that share a directory with photos and a busy SQLite database", {
+tell("two containers and a VM that share a directory with photos and a busy SQLite database", {
   lab: "directories",
   prepare,
   reopen: defaultHostsOf,
   steps: [
-    ["`setup` mirrors their bind mounts to LVM-thin, and both guests are then protected", setUp],
+    ["`setup` mirrors their bind mounts and virtiofs to LVM-thin, and the guests are then protected", setUp],
     ["a deleted photo is in an earlier point, and the database is intact in two points", recoverPhoto],
     ["an unmounted disk leaves the mirror as it is, and `doctor` names it", unmountDisk],
     ["one directory is left out, and a new one is mirrored to ZFS by itself", changeDirectories],
     ["a test failover uses clones of the mirrors, and deletes them", testFailover],
-    ["after a power cut, both start with the mirrored files, owners, ACLs and attributes", failOver],
+    ["after a power cut, all start with the mirrored files, owners, ACLs and attributes", failOver],
     ["the failback waits for the disk, brings new files home, and keeps the unsent ones", failBack],
     ["the next pass does not send those files again, and deletes the clones", resume],
   ],

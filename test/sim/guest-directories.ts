@@ -8,7 +8,7 @@ import type { SimNode } from "./world.ts";
 
 export const DIRECTORY_MAPPINGS = "/etc/pve/mapping/directory.cfg";
 
-/** The paths on the node, by the mount point in a container, or by the key of a VM, such as "virtiofs0". */
+/** The paths on the node, by the mount point in a container, or by the mount tag in a VM, which is the name of the mapping. */
 export function directoriesOf(node: SimNode, id: string, given?: string): Map<string, string> {
   const text = given ?? node.db.files.get(node.db.guests.get(id)?.path ?? "") ?? "";
   const { settings } = parseGuestConfig(text);
@@ -23,8 +23,9 @@ export function directoriesOf(node: SimNode, id: string, given?: string): Map<st
     found.set(`/${inside}`, source.replaceAll("\\040", " "));
   }
   for (const [key, value] of settings) {
-    const path = key.startsWith("virtiofs") && mappedPath(node, propertiesOf(value, "dirid").get("dirid"));
-    if (path) found.set(key, path);
+    const tag = key.startsWith("virtiofs") && propertiesOf(value, "dirid").get("dirid");
+    const path = tag && mappedPath(node, tag);
+    if (path) found.set(tag, path);
   }
   return found;
 }

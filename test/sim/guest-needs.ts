@@ -69,8 +69,9 @@ export function assertStartable(node: SimNode, id: string, text?: string): void 
       if (!node.read(HARDWARE)?.includes(`pci ${pciAddress(one)} `))
         refuse(`no PCI device found for '${one}'`);
     const mapping = key.startsWith("virtiofs") ? propertiesOf(value, "dirid").get("dirid") : undefined;
-    if (mapping?.startsWith("tailmox-") && !node.has(mappedPath(node, mapping) ?? "/nowhere"))
-      refuse(`the directory of the mapping ${mapping} does not exist`);
+    const shared = mapping && mappedPath(node, mapping);
+    if (mapping && !shared) refuse(`No directory mapping for node ${node.name}.`);
+    if (shared && !node.has(shared)) refuse(`directory mapping invalid: Path ${shared} does not exist`);
     if (rom && !node.has(`/usr/share/kvm/${rom}`)) refuse(`start failed: failed to find romfile "${rom}"`);
   }
   for (const [source = "", , , options = ""] of wordsOf(settings.get("lxc.mount.entry")))

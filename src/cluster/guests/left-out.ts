@@ -225,7 +225,7 @@ export function formatKeys(changes: readonly SettingChange[]): string {
 }
 
 /** Whether an empty directory takes the place of a mount point that is left out. */
-export function isPlaceholder({ value }: SettingChange): boolean {
+function isPlaceholder({ value }: SettingChange): boolean {
   return [`${EMPTY_DIRECTORY},`, `${EMPTY_SOURCE} `].some((mark) => value?.includes(mark));
 }
 

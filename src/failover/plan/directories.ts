@@ -4,7 +4,7 @@ import type { Cluster } from "../../cluster/cluster.ts";
 import type { ClusterFacts } from "../../cluster/guests/cluster-facts.ts";
 import { isCurrent, leftOutOn } from "../../cluster/guests/left-out.ts";
 import { chooseOrdinal, mirrorsOf } from "../../directories/clones.ts";
-import { findReturns, listSetAside } from "../../directories/return.ts";
+import { findReturns, listSetAside, withVirtiofs } from "../../directories/return.ts";
 import { isUnmounted, readStore, recordedMount, type Store } from "../../directories/store.ts";
 import { obstacleOf, reasonOf } from "../../errors.ts";
 import { clock } from "../../host/clock.ts";
@@ -34,7 +34,8 @@ export async function readOriginals(
     for (const node of remaining) {
       const departure = records.findLast((one) => one.node === node.name && isRecordOf(one, guest));
       if (!departure) continue;
-      for (const { key, value } of leftOutOn(records, guest, node.name)?.changes.filter(isCurrent) ?? [])
+      const changes = leftOutOn(records, guest, node.name)?.changes.filter(isCurrent) ?? [];
+      for (const { key, value } of withVirtiofs(guest, changes))
         await obstacleOf(async () => {
           const paths = (await findReturns(cluster, guest, node.name, [{ key, value }])).map(
             ({ path }) => path,

@@ -4,6 +4,8 @@ import { isSameOnEveryNode } from "../../cluster/storages/locate.ts";
 import { isOn } from "../../pve/files/section-file.ts";
 import { propertiesOf, type Settings, systemDiskOf } from "../../pve/guests/config.ts";
 import { keyIs } from "../../pve/traits/config-keys.ts";
+import { cloneAt } from "../../storage-tools/mirror-names.ts";
+import { mappedEntry } from "../directories.ts";
 import type { Hardware } from "../node-facts.ts";
 import type { Check, Context } from "./context.ts";
 import { whyPathIsLost } from "./storages.ts";
@@ -104,8 +106,11 @@ export const checkVirtiofs: Check = (context, key, value) => {
   const id = propertiesOf(value, "dirid").get("dirid") ?? "";
   if (context.hardware()?.features.has("virtiofsd") === false)
     return context.omit("data", key, `${name} has no virtiofsd`, `on ${name}: apt install virtiofsd`);
+  const own = mappedEntry(context.cluster.mappings.dir, id, context.origin)?.get("path") ?? "";
   checkMapping(context, key, "dir", id, (entry) => {
     const path = entry.get("path") ?? "";
+    // A migration brings the files of a clone along, and a failover cannot.
+    if (!context.isOrigin && !context.isPlanned && cloneAt(own)) return `${own} belongs to ${context.origin}`;
     return whyPathIsLost(context, path) ?? whyNotPath(context, path, true);
   });
 };
@@ -121,7 +126,9 @@ function checkMapping(
   const mapping = context.cluster.mappings[type].find((one) => one.id === id);
   const entries = (mapping?.settings ?? [])
     .flatMap(([setting, value]) => (setting === "map" ? [propertiesOf(value)] : []))
-    .filter((entry) => entry.get("node") === name);
+    .filter((entry) => entry.get("node") === name)
+    // The clone of an earlier failover is out of date.
+    .filter((entry) => context.isOrigin || !cloneAt(entry.get("path") ?? ""));
   const kind = type === "dir" ? "data" : "device";
   const page = `Datacenter > ${type === "dir" ? "Directory" : "Resource"} Mappings`;
   if (entries.length === 0) {

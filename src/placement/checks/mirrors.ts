@@ -11,6 +11,7 @@ import {
   type DirectorySource,
   findMirror,
   type MirrorUse,
+  mappedEntry,
   redirected,
   sourcesOf,
 } from "../directories.ts";
@@ -29,6 +30,7 @@ export function useMirrors(context: Context, source: Source): void {
     const kept = omission.value?.split("\n") ?? [];
     const uses = sources
       .filter(({ line, id }) => !kept.includes(line) && !isLeftOutByChoice(cluster, guest, id))
+      .filter((one) => !hasOwnersEntry(context, one))
       .flatMap((one) => findMirror(cluster, route, node.mirrors ?? [], one) ?? []);
     const lines = (settings.get(key) ?? "").split("\n");
     const original = context.options.originals?.find(
@@ -39,6 +41,12 @@ export function useMirrors(context: Context, source: Source): void {
     else if (original) adjustments.set(key, withOriginal(context, omission, original));
     else adjustments.set(key, withoutClones(context, omission, sources));
   }
+}
+
+/** The entry for a clone never replaces one that the owner has made in a mapping. */
+function hasOwnersEntry({ cluster, node }: Context, { key, id }: DirectorySource): boolean {
+  const path = mappedEntry(cluster.mappings.dir, id, node.name)?.get("path");
+  return needOf(key) === "virtiofs" && path !== undefined && !cloneAt(path);
 }
 
 /** The owner has to accept these files under the same condition as those of a mirror that is behind. */

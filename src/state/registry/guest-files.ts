@@ -44,7 +44,7 @@ export const GUEST_FILES: readonly Installed[] = [
   {
     names: ["/mnt/tailmox-directories"],
     purpose:
-      "The mount points of the [mirrors of directories](../howto/directories.md). A clone on which guests run has a line in `/etc/fstab`, and for a VM also a directory mapping `tailmox-ID`.",
+      "The mount points of the [mirrors of directories](../howto/directories.md). A clone on which guests run has a line in `/etc/fstab`, and for a VM also an entry for its node in the VM's directory mapping.",
     createdBy: "`tailmox-directories.service`, a failover or its test, and `restore --mount`",
     removedBy: "Whatever deletes the volume. The empty directory stays.",
   },
@@ -63,7 +63,8 @@ export const GUEST_FILES: readonly Installed[] = [
   },
   {
     names: ["/mnt/tailmox-directories/empty"],
-    purpose: "A container that fails over without a mount point gets this directory in its place, read-only",
+    purpose:
+      "A container that fails over without a mount point gets this directory in its place, read-only. For an `lxc.mount.entry`, it gets the tmpfs `tailmox-empty` instead.",
     createdBy: "That failover, and then `tailmox-config.service` on the other nodes",
     removedBy: "Only you, once no container's configuration names it",
   },

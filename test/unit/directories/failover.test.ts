@@ -1,9 +1,7 @@
 /** Guests start at the other site with their directories. */
 
 import { expect } from "bun:test";
-import { DIRECTORY_MAPPINGS } from "../../sim/guest-directories.ts";
 import { configOn } from "../../sim/programs/guests.ts";
-import { HARDWARE } from "../../sim/programs/node-facts.ts";
 import { STORAGES } from "../../sim/storage-config.ts";
 import { passNight } from "../setup/home-story.ts";
 import { ALBUM, type Owner, onBoth, onThin, PHOTOS } from "./owner.ts";
@@ -103,16 +101,6 @@ onBoth("a directory in lxc.mount.entry comes along, also with a space in its nam
     "lxc.mount.entry: /mnt/my\\040photos data none bind,optional,create=dir 0 0\n";
   await owner.addContainer("100", "", { config });
   await expectRoundTrip(owner, "/data", /^lxc.*/gm);
-});
-
-onBoth("a VM's virtiofs directory comes along, and its mapping goes with the clone", async (owner) => {
-  owner.put(PHOTOS, ALBUM);
-  const mappings = `photos\n\tmap node=pve1,path=${PHOTOS}\n`;
-  owner.home.write(DIRECTORY_MAPPINGS, mappings);
-  for (const node of owner.sim.nodes) node.write(HARDWARE, "has virtiofsd\n");
-  await owner.addContainer("100", "", { kind: "vm", config: "virtiofs0: photos,cache=auto\n" });
-  await expectRoundTrip(owner, "virtiofs0", /^virtiofs.*/gm);
-  expect(owner.home.read(DIRECTORY_MAPPINGS)?.trim()).toBe(mappings.trim());
 });
 
 onBoth("a container's volume on a ZFS pool that only home has comes along", async (owner) => {

@@ -143,7 +143,7 @@ onBoth("a volume, a mount entry and a mapping at home are given back too", async
   });
   await owner.addContainer("102", "", { kind: "vm", config: "virtiofs0: photos,cache=auto\n" });
   owner.writeIn("100", ALBUM);
-  const seen = () => [owner.seenBy("100"), owner.seenBy("101"), owner.seenBy("102", "virtiofs0")];
+  const seen = () => [owner.seenBy("100"), owner.seenBy("101"), owner.seenBy("102", "photos")];
   const before = seen();
   await owner.switchOn();
   await owner.failOver();

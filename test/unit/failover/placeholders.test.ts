@@ -137,7 +137,6 @@ test.each([
     "/mnt/tailmox-directories/0123456789.live-v1-20270108-120000/files mnt/films none bind 0 0",
     FILMS_ENTRY,
   ],
-  ["virtiofs0", "dirid=tailmox-0123456789,cache=never", "films,cache=never"],
 ])("a restore point from the time of a failover does not bring back %s: %s", (key, then, now) => {
   const restored = configAt(`${key}: ${then}\n`, undefined, `${key}: ${now}\n`, []);
   expect(parseGuestConfig(restored).settings.get(key)).toBe(now);
