@@ -1,9 +1,15 @@
 #!/bin/sh
 # Written by tailmox. vzdump runs this in each phase of tailmox's backup jobs. See: tailmox help backups
 # If it fails before a guest's backup, vzdump skips that guest and goes on with the next.
-case $1 in backup-start | backup-end | backup-abort) ;; *) exit 0 ;; esac
+case $1 in backup-start | pre-stop | backup-end | backup-abort) ;; *) exit 0 ;; esac
 # vzdump clears the environment.
 export PATH=/usr/sbin:/usr/bin:/sbin:/bin HOME=/root
+
+# vzdump freezes a container directly after this phase, which can be hours after the start of its backup.
+if [ "$1" = pre-stop ]; then
+  if [ "$VMTYPE" = qemu ] || [ "$2" = stop ]; then exit 0; fi
+  exec @PROGRAM@ copy --before-backup "$3-freeze"
+fi
 
 # tailmox protects the archives that must stay while vzdump prunes. Proxmox's own marks are empty.
 for mark in "@ARCHIVES@"/vzdump-*.protected; do

@@ -11,6 +11,7 @@ import { type BackupCopy, COPIES_PATH } from "../state/records/backup-copies.ts"
 import { readDataBytes } from "../storage/archives/space.ts";
 import { type Archive, parseArchiveName } from "../storage-tools/rsync/archives.ts";
 import { claimRoom, readRoom } from "./claim-space.ts";
+import { assertMayFreeze, FuseInUse } from "./fuse.ts";
 import { adoptArchives, isOfGuest, labelAsNewest, stayOf } from "./labels.ts";
 import { assertOnTime } from "./late-start.ts";
 import { editCopies, isAtHome, isSamePromise, planBackups, recordObstacle, updateCopy } from "./promises.ts";
@@ -18,13 +19,14 @@ import { deleteArchive, surplusAmong } from "./retention.ts";
 
 /**
  * `task` is the VMID, the mode that vzdump has chosen, and the archive's name, as in "100-suspend-vzdump-lxc-100-...". A
- * guest that is off has the mode "stop".
+ * guest that is off has the mode "stop". The task "100-freeze" follows directly before vzdump freezes that container.
  */
 export async function admitBackup(cluster: Cluster, task = ""): Promise<void> {
   const [id = "", mode, ...name] = task.split("-");
   const node = await cluster.ownName();
   const { guest, plan, copy } = (await planBackups(cluster, node, {}, id))[0] ?? {};
-  // The list of guests in a job may be a few minutes old, in which a tag or a container's features may have changed.
+  if (guest && mode === "freeze") return admit(cluster, copy, () => assertMayFreeze(cluster.here, guest));
+  // The list of guests in a job may be a few minutes old, in which a tag may have changed.
   const isAllowed = async (one: GuestSetup) =>
     plan?.step === "back-up" &&
     (mode === "stop"
@@ -40,15 +42,23 @@ export async function admitBackup(cluster: Cluster, task = ""): Promise<void> {
   await editCopies(cluster, (all) =>
     all.some((one) => isSamePromise(one, copy)) ? all : [...all.filter((one) => one.guest !== id), copy],
   );
-  const error = await obstacleOf(async () => {
+  await admit(cluster, copy, async () => {
+    // This comes first, so that no archive gives way and no file is copied for a backup that is going to be skipped.
+    if (mode !== "stop") await assertMayFreeze(cluster.here, guest);
     if (mode === "stop" && copy.stops && (await cluster.guests.isRunning(cluster.here, guest)))
       await assertOnTime(cluster.here, copy);
     await makeRoom(cluster, guest, mode === "suspend" && guest.tool === "pct");
     await prepareArchives(cluster.here, guest, copy, name.join("-"));
   });
-  if (!error) return updateCopy(cluster, copy, (stored) => (isAtHome(stored) ? { obstacle: undefined } : {}));
-  const code = error.code === "E_COPY_ROOM" ? "no-room" : "failed";
-  await recordObstacle(cluster, copy, { code, node, reason: reasonOf(error) });
+  await updateCopy(cluster, copy, (stored) => (isAtHome(stored) ? { obstacle: undefined } : {}));
+}
+
+/** Records why `check` has refused the backup, and passes that on. */
+async function admit(cluster: Cluster, copy: BackupCopy | undefined, check: () => Promise<void>) {
+  const error = await obstacleOf(check);
+  if (!error) return;
+  const code = error instanceof FuseInUse ? "fuse" : error.code === "E_COPY_ROOM" ? "no-room" : "failed";
+  if (copy) await recordObstacle(cluster, copy, { code, node: copy.from, reason: reasonOf(error) });
   throw error;
 }
 

@@ -34,6 +34,7 @@ import { listArchives, totalBytes } from "../storage-tools/rsync/archives.ts";
 import { sendsDifference } from "../storage-tools/rsync/rsync.ts";
 import { readRoom } from "./claim-space.ts";
 import { exclusionProblems } from "./exclusions.ts";
+import { findSkipped, mayBeSkipped, stopAdvice } from "./fuse.ts";
 import {
   BACKUP_BYTES_PER_MS,
   blockingProblems,
@@ -42,7 +43,6 @@ import {
   type OtherJob,
   readOtherJobs,
 } from "./other-jobs.ts";
-import { stopAdvice } from "./problems.ts";
 import type { PlannedBackup } from "./promises.ts";
 
 /** `bytes` is an upper limit for its archive, or 0 if the guest could not be measured. */
@@ -76,7 +76,7 @@ export async function previewCopies(
   const nodes = [...new Set(sized.flatMap(({ copy }) => [copy.from, copy.to]))];
   const spaces = await Promise.all(nodes.map((name) => spaceOn(cluster, name, sized)));
   const routes = [...Map.groupBy(sized, ({ copy }) => `${copy.from} ${copy.to}`).values()];
-  const blocked = planned.filter(({ plan }) => plan.step === "blocked");
+  const skipped = await findSkipped(cluster, planned);
   const homes = await Promise.all(
     [...Map.groupBy(sized, ({ copy }) => copy.from)].map(([name, own]) => readHome(cluster, name, own)),
   );
@@ -97,18 +97,16 @@ export async function previewCopies(
     ...homes.flatMap(({ name, own, defaults }) =>
       exclusionProblems(name, own, defaults).map(({ what, fix }) => `!! ${capitalized(what)}. ${fix}`),
     ),
-    ...(blocked.length > 0
-      ? [
-          `!! No backup is made of ${named(blocked)}, because freezing a container with FUSE can hang it. ${stopAdvice(blocked)}`,
-        ]
-      : []),
+    ...fuseLines(sized, skipped),
     sized.length > 0
       ? "A guest that is restored from such a copy loses what it has written since its backup, which can be a day or more. " +
         `Later guests without a replica are added automatically, unless they have the Proxmox tag ${NO_BACKUP_TAG}.`
       : `A later guest without a replica is backed up every night, and its archive is sent to another site, unless it has the Proxmox tag ${NO_BACKUP_TAG}.`,
   ];
   const startable = homes.flatMap(({ own, others }) => {
-    const first = own.filter((one) => isOurs(one) && !one.copy.stops && !one.copy.last);
+    const first = own.filter(
+      (one) => isOurs(one) && !one.copy.stops && !one.copy.last && !skipped.includes(one.guest),
+    );
     return failingAfter(clock.now(), sum(first), others) ? [] : first.map(({ guest }) => guest.id);
   });
   return { lines, volumeSteps: spaces.flatMap((one) => one.volumeSteps), startable };
@@ -147,6 +145,22 @@ function effectsOfStart({ tool, settings }: GuestSetup): string[] {
 
 function startLine(guest: GuestSetup): string {
   return `!! Each backup starts ${guest.title}, which is off, in the paused state. That ${listed(effectsOfStart(guest))}. To leave it out, give it the Proxmox tag ${NO_BACKUP_TAG}.`;
+}
+
+function fuseLines(sized: readonly Sized[], skipped: readonly GuestSetup[]): string[] {
+  const others = sized.filter((one) => mayBeSkipped(one) && !skipped.includes(one.guest));
+  return [
+    ...(others.length > 0
+      ? [
+          `FUSE is allowed in ${named(others)}. On a night when a container is using it, its backup is skipped with an alert, because a freeze could hang it.`,
+        ]
+      : []),
+    ...(skipped.length > 0
+      ? [
+          `!! FUSE is in use in ${formatGuests(skipped.map(({ id }) => id))}. For as long as that lasts, the backup is skipped with an alert, because a freeze could hang the container. ${stopAdvice(skipped)}`,
+        ]
+      : []),
+  ];
 }
 
 function isOurs({ plan }: PlannedBackup): boolean {

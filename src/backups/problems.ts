@@ -12,8 +12,9 @@ import {
   COPIES_STORAGE,
   COPIES_UNIT,
   NO_BACKUP_TAG,
-  STOP_TAG,
+  needsStop,
 } from "../state/records/backup-copies.ts";
+import { stopAdvice } from "./fuse.ts";
 import type { PlannedBackup } from "./promises.ts";
 
 /** A copy that has failed is tried again several times before the owner hears of it. */
@@ -71,8 +72,8 @@ function unmountedProblem(node: string): Problem {
 }
 
 function obstacleProblems({ guest, from, obstacle }: BackupCopy): Problem[] {
-  if (!obstacle || (obstacle.code === "failed" && isRecent(obstacle.sinceMs, clock.now(), PATIENCE_MS)))
-    return [];
+  if (!obstacle || obstacle.code === "fuse") return [];
+  if (obstacle.code === "failed" && isRecent(obstacle.sinceMs, clock.now(), PATIENCE_MS)) return [];
   const { code, node, reason } = obstacle;
   const common = {
     level: "danger",
@@ -94,28 +95,18 @@ function obstacleProblems({ guest, from, obstacle }: BackupCopy): Problem[] {
   return [{ ...common, id: "backup-copy-failed", what, fix }];
 }
 
-/** The owner has declined this in `setup`, or has yet to be asked, so it is no alert. */
 function stopProblems(node: string, planned: readonly PlannedBackup[]): Problem[] {
-  const blocked = planned.filter(({ plan }) => plan.step === "blocked");
-  if (blocked.length === 0) return [];
-  const what = `no backup is made of ${formatGuests(blocked.map(({ guest }) => guest.id))}`;
-  const why = "A backup freezes a running container, which can hang if it uses FUSE.";
+  const skipped = planned.flatMap(({ guest, copy }) => (copy && needsStop(copy) ? guest : []));
+  if (skipped.length === 0) return [];
+  const guests = skipped.map(({ id }) => id);
   return [
     {
-      id: "backup-needs-stop",
-      level: "advice",
-      members: [node],
-      guests: blocked.map(({ guest }) => guest.id),
-      what,
-      why,
-      fix: `${stopAdvice(blocked)}\n${OR_LEAVE_OUT}`,
+      ...{ id: "backup-needs-stop", level: "danger", members: [node], guests },
+      what: `the backup of ${formatGuests(guests)} was skipped, because FUSE was in use`,
+      why: "A backup freezes a running container, which can hang while it is using FUSE.",
+      fix: [stopAdvice(skipped), KEEP_TAG, OR_LEAVE_OUT].join("\n"),
     },
   ];
 }
 
-export function stopAdvice(blocked: readonly PlannedBackup[]): string {
-  const isUnderHa = blocked.some(
-    ({ plan }) => plan.step === "blocked" && plan.reason === "needs-stop-under-ha",
-  );
-  return `To let the backup shut a guest down every night, give it the Proxmox tag ${STOP_TAG}${isUnderHa ? ", and remove it from HA" : ""}.`;
-}
+const KEEP_TAG = "If a tool such as Terraform manages its tags, add the tag there.";

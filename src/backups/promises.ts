@@ -88,8 +88,7 @@ export async function planBackups(
     const covering = jobs.filter((job) => covers(clusterFacts, job, guest.id, guest.home));
     const [plan, targets] = [planBackup(guest, covering, facts), offsiteNodes(facts, guest.home)];
     const [to] = targets;
-    if (to === undefined || plan.step === "none" || plan.step === "blocked")
-      return { guest, plan, targets, copy: undefined };
+    if (to === undefined || plan.step === "none") return { guest, plan, targets, copy: undefined };
     const stops = plan.step === "back-up" && plan.mode === "stop";
     const source =
       plan.step === "copy"

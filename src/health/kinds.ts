@@ -8,7 +8,10 @@ const STALE_REPLICA = [
   ...["replication-no-base", "replication-no-room", "replication-unusual", "replication-future"],
   ...["protection-lost", "protection-returning", "not-replicated", "replica-no-room"],
 ];
-const STALE_BACKUP = ["backup-copy-late", "backup-copy-failed", "backup-copy-no-room", "backup-late"];
+const STALE_BACKUP = [
+  ...["backup-copy-late", "backup-copy-failed", "backup-copy-no-room"],
+  ...["backup-late", "backup-needs-stop"],
+];
 
 /** Each lists the stages of one problem, the mildest first. */
 const STAGES = [

@@ -5,6 +5,7 @@
 
 import askArp from "./scripts/ask-arp.pl" with { type: "text" };
 import controlAddresses from "./scripts/control-addresses.sh" with { type: "text" };
+import findFuseServer from "./scripts/find-fuse-server.pl" with { type: "text" };
 import findOtherCopies from "./scripts/find-other-copies.sh" with { type: "text" };
 import listGuestProcesses from "./scripts/list-guest-processes.pl" with { type: "text" };
 import listTailmoxVersions from "./scripts/list-own-versions.sh" with { type: "text" };
@@ -43,6 +44,9 @@ export const CONTROL_ADDRESSES = ["sh", "-c", controlAddresses] as const;
  * (0 or 1), its path, and its version. A script is not asked for its version, because it could do anything.
  */
 export const FIND_OTHER_COPIES = ["sh", "-c", findOtherCopies, "tailmox"] as const;
+
+/** Prints whether a process of a container serves a FUSE file system. */
+export const FIND_FUSE_SERVER = ["perl", "-e", findFuseServer, "--"] as const;
 
 /** Prints how wrong the kernel thinks that its clock may be. */
 export const READ_CLOCK_ERROR = ["perl", "-e", readClockError, "--"] as const;

@@ -9,7 +9,7 @@ import type { Section } from "../pve/files/section-file.ts";
 import type { BackupJob } from "../pve/guests/backup-jobs.ts";
 import { savedDisks } from "../pve/guests/backup-target.ts";
 import { hasTag, isSet, systemDiskOf } from "../pve/guests/config.ts";
-import { usesFuse } from "../pve/guests/fuse.ts";
+import { allowsFuse } from "../pve/guests/fuse.ts";
 import type { GuestSetup } from "../pve/guests/guest.ts";
 import { isAvailableOn, isShared, storageOf } from "../pve/guests/storage.ts";
 import { folderOf } from "../pve/guests/storage-location.ts";
@@ -33,9 +33,11 @@ export type BackupPlan =
    * tailmox's job backs it up. In the mode "suspend", vzdump first copies all of a container's files. `rareJob` is a job of
    * the owner that would have served if it ran every day.
    */
-  | { readonly step: "back-up"; readonly mode: "snapshot" | "suspend" | "stop"; readonly rareJob?: BackupJob }
-  /** Every mode but "stop" freezes a container, and Proxmox does not stop one that HA manages. */
-  | { readonly step: "blocked"; readonly reason: "needs-stop" | "needs-stop-under-ha" };
+  | {
+      readonly step: "back-up";
+      readonly mode: "snapshot" | "suspend" | "stop";
+      readonly rareJob?: BackupJob;
+    };
 
 export interface BackupFacts {
   readonly cluster: ClusterFacts;
@@ -89,12 +91,12 @@ export function planBackup(guest: GuestSetup, jobs: readonly BackupJob[], facts:
   const daily = byOwner(usable.filter(({ job }) => isDaily(pauseOf(job))));
   if (daily) return daily;
 
-  const isUnderHa = guest.ha === "started";
   const rare = usable[0] && { rareJob: usable[0].job };
-  if (hasTag(guest, STOP_TAG) && !isUnderHa) return { step: "back-up", mode: "stop", ...rare };
-  // A weekly backup is better than none.
-  if (usesFuse(guest))
-    return byOwner(usable) ?? { step: "blocked", reason: isUnderHa ? "needs-stop-under-ha" : "needs-stop" };
+  // Proxmox does not stop a guest that HA manages.
+  if (hasTag(guest, STOP_TAG) && guest.ha !== "started") return { step: "back-up", mode: "stop", ...rare };
+  // tailmox's job may have to skip such a container every night (src/backups/fuse.ts), and a weekly backup is better than none.
+  const weekly = allowsFuse(guest) && byOwner(usable);
+  if (weekly) return weekly;
   const mode = guest.tool === "pct" && lacksSnapshots(guest, cluster) ? "suspend" : "snapshot";
   return { step: "back-up", mode, ...rare };
 }

@@ -21,7 +21,7 @@ import {
   systemDiskOf,
   volumesOf,
 } from "../pve/guests/config.ts";
-import { usesFuse } from "../pve/guests/fuse.ts";
+import { allowsFuse } from "../pve/guests/fuse.ts";
 import type { GuestSetup } from "../pve/guests/guest.ts";
 import {
   datasetOf,
@@ -61,7 +61,7 @@ export function planReplica(guest: GuestSetup, given: PlanFacts, target: string)
     volume ? planDisk(question, volume, others) : [],
   );
   // Proxmox freezes a container for each run, whereas a sync on LVM-thin does not while FUSE is in use.
-  const mayHang = kind === "zfs" && usesFuse(guest);
+  const mayHang = kind === "zfs" && allowsFuse(guest);
   return { guest, target, kind, disks: [...withRoom(question, disks), ...rawMountsOf(guest)], mayHang };
 }
 

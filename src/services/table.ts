@@ -68,7 +68,7 @@ const IGNORED = /(?<=^guest|^network) list\b| --(?:yes|json|verbose)(?= |$)/g;
 
 function normalForm(argv: readonly string[]): string {
   const words = argv.flatMap((word) =>
-    word.replace(/^\d+-(?:thin\d+|(?:snapshot|suspend|stop)(?:-vzdump-[\w.-]+)?)$/, "JOB").split("="),
+    word.replace(/^\d+-(?:thin\d+|freeze|(?:snapshot|suspend|stop)(?:-vzdump-[\w.-]+)?)$/, "JOB").split("="),
   );
   const args = words.filter((word) => !word.startsWith("-"));
   const flags = words.filter((word) => word.startsWith("-")).sort();

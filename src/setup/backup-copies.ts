@@ -2,6 +2,7 @@
 
 import {
   backupCopiesPart,
+  findSkipped,
   type Outlook,
   type PlannedBackup,
   planBackups,
@@ -65,13 +66,15 @@ function firstBackupStep(cluster: Cluster, ids: readonly string[]): Step {
 }
 
 /** Neither Enter nor --yes lets a backup stop a guest. */
-async function askWhichStop({ guide }: Setup, planned: readonly PlannedBackup[]): Promise<GuestSetup[]> {
-  const guests = planned.flatMap(({ guest, plan }) =>
-    plan.step === "blocked" && plan.reason === "needs-stop" ? guest : [],
-  );
-  if (!guide || guests.length === 0) return [];
+async function askWhichStop(
+  { cluster, guide }: Setup,
+  planned: readonly PlannedBackup[],
+): Promise<GuestSetup[]> {
+  if (!guide) return [];
+  const guests = (await findSkipped(cluster, planned)).filter(({ ha }) => ha !== "started");
+  if (guests.length === 0) return [];
   const ids = await guide.pickMany(
-    "These containers use FUSE, so they have to be off during a backup. Which may be shut down every night?",
+    "These containers are using FUSE, so they have to be off during a backup. Which may be shut down every night?",
     guests.map(({ id, title }) => [id, `shut down ${title} for its backup`]),
     [],
   );

@@ -16,7 +16,7 @@ import { isAvailableOn } from "../pve/guests/storage.ts";
 import type { ClusterConfig } from "../pve/nodes.ts";
 import { planReplica, stepOf } from "../replica-plan/plan.ts";
 import type { ReplicaPlan } from "../replica-plan/types.ts";
-import { STOP_TAG } from "../state/records/backup-copies.ts";
+import { needsStop, STOP_TAG } from "../state/records/backup-copies.ts";
 import { AUTO_REPLICATE, BACKUP_COPIES } from "../state/settings/keys.ts";
 import { offerCopies } from "./backup-copies.ts";
 import { replicationStage } from "./replication.ts";
@@ -141,8 +141,8 @@ async function leavesOutLaterGuests(setup: Setup, facts: Facts): Promise<boolean
 
 function whileWaiting(lacking: readonly PlannedBackup[]): StageState {
   const byReason = Map.groupBy(lacking, ({ copy }) => {
-    if (!copy) return `the tag ${STOP_TAG} is needed for`;
-    return copy.obstacle ? "see tailmox doctor for" : "the first copy has yet to arrive for";
+    if (copy && needsStop(copy)) return `the tag ${STOP_TAG} is needed for`;
+    return copy?.obstacle ? "see tailmox doctor for" : "the first copy has yet to arrive for";
   });
   const details = [...byReason].map(
     ([reason, own]) => `${reason} ${formatGuests(own.map(({ guest }) => guest.id))}`,

@@ -9,8 +9,6 @@ import { formatGuests, utcTime } from "../../format.ts";
 import { clock } from "../../host/clock.ts";
 import { dataTimeOf } from "../../placement/assessment.ts";
 import type { Backup } from "../../pve/guests/backups.ts";
-import { usesFuse } from "../../pve/guests/fuse.ts";
-import type { GuestSetup } from "../../pve/guests/guest.ts";
 import { jobsOf } from "../../pve/replication/jobs.ts";
 import { longestPauseMs } from "../../pve/replication/schedule.ts";
 import { wantsBackup } from "../../replica-plan/backup.ts";
@@ -20,6 +18,7 @@ import {
   COPIES_STORAGE,
   COPIES_UNIT,
   NO_BACKUP_TAG,
+  needsStop,
   STOP_TAG,
 } from "../../state/records/backup-copies.ts";
 import { BACKUP_COPIES } from "../../state/settings/keys.ts";
@@ -57,8 +56,10 @@ export function backupFindings(
       ? { guest, assessment, copy }
       : [];
   });
-  // A lack of room is reported at once, with its own advice.
-  const late = promised.filter((one) => one.copy.obstacle?.code !== "no-room" && isCopyLate(one));
+  // A lack of room and the use of FUSE are reported at once, with their own advice.
+  const late = promised.filter(
+    (one) => one.copy.obstacle?.code !== "no-room" && !needsStop(one.copy) && isCopyLate(one),
+  );
   return [
     ...[...Map.groupBy(late, ({ copy }) => `${copy.from} ${copy.to}`).values()].flatMap((own) =>
       lateCopies(facts, own),
@@ -102,7 +103,7 @@ function endedBackups(
     // A node that does not answer makes no backups, and is reported itself.
     const hasAnswered = members.some(({ name, applied }) => name === guest.home && applied);
     if (isEndedByOwner || !hasAnswered || nowMs <= expiryOf(backup, undefined, nowMs) + LISTING_MS) return [];
-    return { guest, backup, fix: renewalFix(guest, backup, isSwitchedOn) };
+    return { guest, backup, fix: renewalFix(backup, isSwitchedOn) };
   });
   return [...Map.groupBy(ended, ({ guest, fix }) => `${guest.home} ${fix}`).values()].flatMap(
     (own): Finding[] => {
@@ -121,15 +122,14 @@ function endedBackups(
   );
 }
 
-function renewalFix(guest: GuestSetup, { storage }: Backup, isSwitchedOn: boolean | undefined): string {
+function renewalFix({ storage }: Backup, isSwitchedOn: boolean | undefined): string {
   if (storage.id !== COPIES_STORAGE) {
     const job = `Under Datacenter > Backup, enable or add a daily job that writes to ${storage.id}.`;
     return isSwitchedOn ? job : `${job} Or let tailmox make nightly backups: ${SWITCH_ON}`;
   }
-  if (!isSwitchedOn) return SWITCH_ON;
-  return usesFuse(guest)
-    ? `A container with FUSE is backed up only while it has the Proxmox tag ${STOP_TAG}, and is not in HA. If a tool such as Terraform manages its tags, add the tag there.`
-    : "Under Datacenter > Backup, check the job that has taken over from tailmox's.";
+  return isSwitchedOn
+    ? "Under Datacenter > Backup, check the job that has taken over from tailmox's."
+    : SWITCH_ON;
 }
 
 const SWITCH_ON = `tailmox config set ${BACKUP_COPIES.key} on`;

@@ -86,7 +86,7 @@ sub quiesce_container {
     # LVM freezes a mounted file system for its snapshot, which is enough for one disk.
     return if $request->{disks} < 2;
     # A process that waits for a frozen FUSE server can never be frozen itself. The volumes are then a moment apart.
-    return if $request->{fuse} && serves_fuse();
+    return if $request->{fuse} && serves_fuse(@{ $request->{fuse} });
     mark($frozen, instance());
     run_within(30, 'timeout', 25, 'lxc-freeze', '-n', $vmid);
 }
@@ -127,13 +127,13 @@ sub freezable_disks {
     return scalar keys %addresses;
 }
 
-# Its mounts would not tell, because Docker inside a container has mount namespaces of its own.
+# The command is find-fuse-server.pl, which a backup asks too.
 sub serves_fuse {
-    for my $process (glob "$root/proc/[0-9]*") {
-        next if text_of("$process/cgroup") !~ m{:/lxc/$vmid(?:/|$)}m;
-        return 1 if grep { (readlink($_) // '') =~ m{/dev/fuse\b} } glob "$process/fd/*";
-    }
-    return 0;
+    my (@command) = @_;
+    open my $output, '-|', @command, $vmid, $root or die "find-fuse-server.pl: $!\n";
+    my $answer = <$output> // '';
+    close $output;
+    return $answer ne "none\n";
 }
 
 sub release {

@@ -2,13 +2,14 @@ import { dirname } from "node:path/posix";
 import { obstacleOf } from "../../errors.ts";
 import { bytesOf } from "../../host/bytes.ts";
 import type { Argv, Host, Reader } from "../../host/host.ts";
+import { FIND_FUSE_SERVER } from "../../host/programs.ts";
 import { waitFor } from "../../host/run.ts";
 import { transientArgv } from "../../host/transient.ts";
 import { unix } from "../../host/unix-text.ts";
 import { thinFailure } from "../../storage-tools/lvm/programs.ts";
 import { mayFreeze } from "./agent.ts";
 import { volumesOf } from "./config.ts";
-import { usesFuse } from "./fuse.ts";
+import { allowsFuse } from "./fuse.ts";
 import { configPath, type GuestSetup } from "./guest.ts";
 import HOLD_STILL from "./hold-still.sh" with { type: "text" };
 import QUIESCE from "./quiesce.pl" with { type: "text" };
@@ -126,7 +127,8 @@ function quiesce(
     ],
   });
   const [path, sha1] = [configPath(guest, node.name), Bun.SHA1.hash(bytesOf(text), "hex")];
-  const input = JSON.stringify({ path, sha1, ...request, fuse: usesFuse(guest) });
+  const fuse = allowsFuse(guest) && FIND_FUSE_SERVER;
+  const input = JSON.stringify({ path, sha1, ...request, fuse });
   const change = { what: `${purpose.doing} guest ${id}`, undo: "see tailmox help replication" };
   return node.change(change, async (writer) => {
     if ((await writer.text(SCRIPT)) !== QUIESCE) await writer.write(SCRIPT, QUIESCE, 0o600);

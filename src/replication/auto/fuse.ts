@@ -1,4 +1,4 @@
-import { usesFuse } from "../../pve/guests/fuse.ts";
+import { allowsFuse } from "../../pve/guests/fuse.ts";
 import { replicatedDisks } from "../../replica-plan/plan.ts";
 import type { Surveyed } from "./survey.ts";
 
@@ -7,7 +7,7 @@ export function unfrozenSyncs({ guest, plans }: Surveyed) {
   const hasSeveral = plans.some(
     (plan) => plan.kind === "thin" && replicatedDisks(plan).filter(({ use }) => use !== "unused").length > 1,
   );
-  if (!hasSeveral || !usesFuse(guest)) return [];
+  if (!hasSeveral || !allowsFuse(guest)) return [];
   return [
     {
       id: "replica-not-frozen",

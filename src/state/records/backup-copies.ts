@@ -26,7 +26,7 @@ export const STOP_TAG = "tailmox-backup-stop";
 
 const obstacleJson = z.object({
   /** "no-room" is about `node`, which is the guest's own if the backup has not even been made. */
-  code: z.enum(["no-room", "failed"]).catch("failed"),
+  code: z.enum(["no-room", "fuse", "failed"]).catch("failed"),
   node: nodeName,
   /** The first reason that was given, so that an alert does not vary. */
   reason: line,
@@ -72,6 +72,11 @@ const copyJson = z.object({
   obstacle: obstacleJson.optional(),
 });
 export type BackupCopy = z.output<typeof copyJson>;
+
+/** Whether its last backup was skipped because it was using FUSE, and the owner has yet to allow a shutdown. */
+export function needsStop({ obstacle, stops }: BackupCopy): boolean {
+  return obstacle?.code === "fuse" && !stops;
+}
 
 const FILE = "/etc/pve/tailmox-backup-copies.json";
 

@@ -28,7 +28,7 @@ export const GUEST_FILES: readonly Installed[] = [
     names: ["/etc/tailmox/backup-hook"],
     part: "backup-copies",
     purpose:
-      "The script of the Proxmox jobs `tailmox-backups` and `tailmox-backups-stop`. It labels each archive, and refuses a backup that might not fit, or that would stop a guest without the tag `tailmox-backup-stop`.",
+      "The script of the Proxmox jobs `tailmox-backups` and `tailmox-backups-stop`. It labels each archive, and refuses a backup that might not fit, that would freeze a container which is using FUSE, or that would stop a guest without the tag `tailmox-backup-stop`.",
     createdBy: "The setting `backup-copies`",
     removedBy: "Switching that off",
     leave: "step",

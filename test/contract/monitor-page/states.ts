@@ -1,4 +1,10 @@
-import { dashboardOn, GUESTS, homeWith, household, withFuse } from "../../unit/health/figures/stories.ts";
+import {
+  dashboardOn,
+  GUESTS,
+  homeWith,
+  household,
+  withoutBackup,
+} from "../../unit/health/figures/stories.ts";
 import { chooseToLeaveOut } from "../../unit/health/figures/views.ts";
 
 export type States = Awaited<ReturnType<typeof readStates>>;
@@ -18,7 +24,7 @@ export async function readStates() {
   const firstSync = await viewOf(GUESTS, { uplinkMbit: 20 });
   const many = await viewOf([
     ...Array<string>(14).fill(GUESTS[0] ?? ""),
-    withFuse("a-guest-with-a-rather-long-name"),
+    withoutBackup("a-guest-with-a-rather-long-name"),
   ]);
   return { ...lived, firstSync, many };
 }

@@ -9,6 +9,7 @@ import { assertActive } from "../storage-status.ts";
 import { findVolume, kindOf, storageOf, volidsOn } from "../storages.ts";
 import { bytesIn, type Call, Exit, type Program, type SimNode, type World } from "../world.ts";
 import { contentOf } from "./backups.ts";
+import { fuseUsers } from "./guest-processes.ts";
 import { editConfig, inTask, isContainer, parsedOn } from "./guest-tasks.ts";
 import { assertUnlocked, beginStart } from "./guests.ts";
 import { isActive, startUnit } from "./systemd.ts";
@@ -19,6 +20,8 @@ import { isActive, startUnit } from "./systemd.ts";
  */
 
 const BACKUP_MS = 30_000;
+/** The part of that in which the mode "suspend" copies the files before it freezes the container. */
+const FIRST_COPY_MS = 2_000;
 const EXTENSIONS: Readonly<Record<string, string>> = { gzip: ".gz", zstd: ".zst", 0: "" };
 
 /** The jobs without a script run only in these simulations, because most tests only want a job to be there. */
@@ -101,15 +104,17 @@ async function backUpGuest(call: Call, job: Section, folder: string, id: string)
   editConfig(node, id, { lock: "backup" });
   try {
     await runHook(call, job, ["backup-start", mode, id, basename(target)]);
+    if (mode === "suspend") await sleep(FIRST_COPY_MS);
+    if (isRunning) await runHook(call, job, ["pre-stop", mode, id]);
     if (mode === "stop") node.running.delete(id);
-    else if (/fuse=1/.test(parsedOn(node, id).settings.get("features") ?? ""))
-      world.defects.push(new Error(`vzdump has frozen container ${id}, which uses FUSE`));
+    else if (node.remember(fuseUsers).has(id))
+      world.defects.push(new Error(`vzdump has frozen container ${id}, which is using FUSE`));
     world.log.push(`${node.name}: vzdump ${id} in the mode ${mode}`);
     const { disks, ...content } = contentOf(node, id);
     const bytes = bytesIn([...disks.values()].flat());
     if (mode === "suspend") writeLarge(node, temporary, { bytes });
     writeLarge(node, unfinished, { bytes });
-    await sleep(BACKUP_MS);
+    await sleep(BACKUP_MS - (mode === "suspend" ? FIRST_COPY_MS : 0));
     removeLarge(node, unfinished);
     writeLarge<ArchiveFile>(node, target, { ...content, zoneHours, bytes, disks: [...disks] });
     const kept = Number(/keep-last=(\d+)/.exec(retentionOn(node, job))?.[1] ?? Infinity);
@@ -142,12 +147,14 @@ function retentionOn(node: SimNode, job: Section): string {
 async function runHook(
   { node, exec }: Call,
   job: Section,
-  [phase, mode, id, target]: readonly string[],
+  [phase, mode, id = "", target]: readonly string[],
 ): Promise<void> {
   const script = setting(job, "script");
   if (script === undefined) return;
   if (node.read(script) === undefined)
     throw new Exit(`Error: The hook script '${script}' does not exist.`, 255);
+  if (phase === "pre-stop" && mode !== "stop" && isContainer(node, id))
+    await exec(["tailmox", "copy", "--before-backup", `${id}-freeze`]);
   if (phase !== "backup-start") return;
   for (const name of node.list(ARCHIVES_PATH).filter((one) => /\.(?:dat|tmp)$/.test(one)))
     removeLarge(node, `${ARCHIVES_PATH}/${name}`);

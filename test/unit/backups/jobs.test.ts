@@ -4,14 +4,16 @@ import { expect, test } from "bun:test";
 import { withdrawHere } from "../../../src/backups/part.ts";
 import { leaveCluster } from "../../../src/membership/leave/leave.ts";
 import { removeFromCluster } from "../../../src/membership/remove/remove.ts";
-import { BACKUP_HOOK, INCOMING_PATH } from "../../../src/state/records/backup-copies.ts";
-import { ownersJobsRun } from "../../sim/programs/archive-jobs.ts";
+import { ARCHIVES_PATH, BACKUP_HOOK, INCOMING_PATH } from "../../../src/state/records/backup-copies.ts";
+import { untilIdle } from "../../sim/days.ts";
+import { ownersJobsRun, runJobNow } from "../../sim/programs/archive-jobs.ts";
 import { addBackupStorage, backUp } from "../../sim/programs/backups.ts";
+import { fuseUsers } from "../../sim/programs/guest-processes.ts";
 import { editConfig } from "../../sim/programs/guest-tasks.ts";
 import { killAtEachChange, type Simulator, simulate } from "../../sim/simulator.ts";
 import { STORAGES } from "../../sim/storage-config.ts";
 import { cutPower, failOverAll, lastWrites, setServer } from "../failover/from-backup/two-homes.ts";
-import { OPTIONS } from "../failover/on-simulator.ts";
+import { failing, OPTIONS } from "../failover/on-simulator.ts";
 import { addKeysAndNames } from "../membership/simulated.ts";
 import { passNight } from "../setup/home-story.ts";
 import { owner, setupWork } from "../setup/simulated.ts";
@@ -42,6 +44,7 @@ const BOTH_THIN = LOCAL + thinOn("pve1,pve2");
 const FUSE = {
   guests: { 100: container("100", 10), 101: container("101", 10, "features: fuse=1\ntags: mine\n") },
 };
+const useFuse = (sim: Simulator, id = "101") => sim.node("pve1").remember(fuseUsers).add(id);
 const said = (sim: Simulator) => sim.output.join("\n");
 const ownersJob = (storage: string, more = "") =>
   `# mine\nvzdump: nightly\n\tschedule 00:30\n\tall 1\n\tcompress zstd\n\tstorage ${storage}\n${more}`;
@@ -219,21 +222,67 @@ test.each([
 test.each([
   ["Enter", true],
   ["--yes", false],
-])("%s never lets a backup stop or freeze a container with FUSE", (_, hasTerminal) =>
+])("%s never lets a backup stop or freeze a container that is using FUSE", (_, hasTerminal) =>
   simulate(PAIR, async (sim) => {
     await loadPair(sim, FUSE);
+    useFuse(sim);
     await setUpBackups(sim, hasTerminal ? { guide: owner(sim) } : {});
+    expect(said(sim)).toContain("!! FUSE is in use in guest 101");
+    expect(sim.logged(/vzdump 101/)).toEqual([]);
     await passNight(sim);
     expect([...new Set(sim.logged(/in the mode/))]).toEqual(["pve1: vzdump 100 in the mode suspend"]);
     expect(await problemsIn(sim)).toMatchObject([
-      { id: "backup-needs-stop", what: "no backup is made of guest 101" },
+      { id: "backup-needs-stop", level: "danger", guests: ["101"] },
     ]);
+    editConfig(sim.node("pve1"), "101", { tags: "tailmox-backup-stop" });
+    expect(await problemsIn(sim)).toEqual([]);
   }),
 );
 
-test("with the owner's yes, such a container is stopped for its backup, until the tag is removed", () =>
+test("a container that only allows FUSE is backed up while it runs, and nobody is asked for a shutdown", () =>
   simulate(PAIR, async (sim) => {
     await loadPair(sim, FUSE);
+    await setUpBackups(sim, { guide: owner(sim, [/Which may be shut down/, "+101"]) });
+    expect(said(sim)).toContain("FUSE is allowed in guest 101");
+    await passNight(sim);
+    expect([...new Set(sim.logged(/101 in the mode/))]).toEqual(["pve1: vzdump 101 in the mode suspend"]);
+    expect(copiesOn(sim, "pve2", "101")).not.toEqual([]);
+    expect(await problemsIn(sim)).toEqual([]);
+  }));
+
+test("a container that begins to use FUSE during its backup is not frozen, and keeps its archive", () =>
+  simulate(PAIR, async (sim) => {
+    const home = sim.node("pve1");
+    await loadPair(sim, { guests: { 101: FUSE.guests[101] } });
+    await switchCopies(sim, "on");
+    await passNight(sim);
+    const before = copiesOn(sim, "pve1");
+    runJobNow(home, "tailmox-backups");
+    // The hook protects the archive when it has admitted the backup.
+    while (!home.has(`${ARCHIVES_PATH}/${before[0]}.protected`)) await sim.wait(100);
+    const users = useFuse(sim);
+    await untilIdle(sim);
+    expect([copiesOn(sim, "pve1"), sim.runningOn("101")]).toEqual([before, ["pve1"]]);
+    expect(await problemsIn(sim)).toMatchObject([{ id: "backup-needs-stop" }]);
+    users.clear();
+    await passNight(sim);
+    expect([copiesOn(sim, "pve2").length, await problemsIn(sim)]).toEqual([2, []]);
+  }));
+
+test("a container is not frozen if it is not known whether it is using FUSE", () =>
+  simulate(PAIR, async (sim) => {
+    await loadPair(sim, FUSE);
+    await switchCopies(sim, "on");
+    failing(sim, /find-fuse-server/);
+    await backUpNow(sim);
+    expect(sim.logged(/in the mode/)).toEqual(["pve1: vzdump 100 in the mode suspend"]);
+    expect(promisesIn(sim)[1]?.obstacle?.code).toBe("failed");
+  }));
+
+test("with the owner's yes, a container that is using FUSE is stopped for its backup, until the tag is removed", () =>
+  simulate(PAIR, async (sim) => {
+    await loadPair(sim, FUSE);
+    useFuse(sim);
     await setUpBackups(sim, { guide: owner(sim, [/Which may be shut down/, "+101"]) });
     expect(said(sim)).toContain("!! The backup shuts down guest 101 every night");
     expect(sim.node("pve1").read("/etc/pve/nodes/pve1/lxc/101.conf")).toContain(
@@ -252,6 +301,7 @@ test("a container that has got FUSE since the job was written is not frozen, and
     await loadPair(sim, { guests: { 100: container("100", 4), 101: container("101", 4) } });
     await switchCopies(sim, "on");
     editConfig(sim.node("pve1"), "100", { features: "fuse=1" });
+    useFuse(sim, "100");
     sim.node("pve1").running.delete("101");
     await backUpNow(sim);
     expect(sim.logged(/in the mode/)).toEqual(["pve1: vzdump 101 in the mode stop"]);
@@ -273,6 +323,7 @@ test.each([
 test("the stage ends well wherever it is killed", async () => {
   const kills = await killAtEachChange(PAIR, async (sim, interrupted) => {
     await loadPair(sim, { ...FUSE, away: { local: [10, 4], "local-lvm": [794] } });
+    useFuse(sim);
     const guide = owner(sim, [/Which may be shut down/, "+101"]);
     await interrupted("pve2", setupWork(sim, { ...ONLY_BACKUPS, guide }));
     await setUpBackups(sim, { guide });

@@ -7,6 +7,7 @@ import { Routine } from "../../sim/days.ts";
 import { removeLarge } from "../../sim/large-files.ts";
 import { ownersJobsRun } from "../../sim/programs/archive-jobs.ts";
 import { addBackupStorage, backUp } from "../../sim/programs/backups.ts";
+import { fuseUsers } from "../../sim/programs/guest-processes.ts";
 import { editConfig } from "../../sim/programs/guest-tasks.ts";
 import { type Simulator, simulate } from "../../sim/simulator.ts";
 import {
@@ -52,6 +53,7 @@ async function passHours(sim: Simulator, hours: number): Promise<void> {
 
 async function withNightlyCopy(sim: Simulator): Promise<void> {
   await loadPair(sim, FUSE);
+  sim.node("pve1").remember(fuseUsers).add("100");
   await switchCopies(sim, "on");
   await passNight(sim);
   await sim.applySettings();
@@ -65,12 +67,12 @@ test("a container that has lost the tag for its shutdown raises an alert, until 
     await sim.applySettings();
     const routine = new Routine(sim, 360);
     await routine.passDays(2.5);
-    expect(await viewsOf(sim)).toEqual({ state: "behind", findings: ["backup-late"] });
+    expect(await viewsOf(sim)).toEqual({ state: "behind", findings: ["backup-needs-stop"] });
     const alerts = routine.monitors.sent.filter(({ kind }) => kind === "alert");
     expect(alerts.map(({ title, text }) => `${title} ${text}`)).toEqual([
-      expect.stringMatching(/out of date.*tailmox-backup-stop/s),
+      expect.stringMatching(/FUSE was in use.*tailmox-backup-stop/s),
     ]);
-    // A new promise does not make the old backup count.
+    // The tag alone does not make the old backup count.
     editConfig(sim.node("pve1"), "100", { tags: "tailmox-backup-stop" });
     await sim.applySettings();
     expect((await viewsOf(sim)).state).not.toBe("protected");
@@ -79,15 +81,18 @@ test("a container that has lost the tag for its shutdown raises an alert, until 
     expect(await viewsOf(sim)).toEqual(PROTECTED);
   }));
 
-test("a container that is given FUSE raises an alert when its last backup is out of date", () =>
+test("a container that is given FUSE keeps its backups, and raises an alert when it uses FUSE at night", () =>
   simulate(PAIR, async (sim) => {
     await loadPair(sim);
     await switchCopies(sim, "on");
     await passNight(sim);
     editConfig(sim.node("pve1"), "100", { features: "fuse=1" });
+    await passNight(sim);
     await sim.applySettings();
-    await passHours(sim, 48);
-    expect(await viewsOf(sim)).toEqual({ state: "behind", findings: ["backup-late"] });
+    expect(await viewsOf(sim)).toEqual(PROTECTED);
+    sim.node("pve1").remember(fuseUsers).add("100");
+    await passNight(sim);
+    expect(await viewsOf(sim)).toEqual({ state: "protected", findings: ["backup-needs-stop"] });
   }));
 
 test("the backups count after the disk of a replicated guest has moved into a directory", () =>

@@ -7,20 +7,32 @@ import { runScript } from "./sandbox.ts";
 
 const DUMP = "@ARCHIVES@";
 const BASE = "vzdump-lxc-100-2026_01_06-01_30_02";
-const hook = (phase: string, files: Record<string, string> = {}) =>
-  runScript("backups/backup-hook.sh", [phase, "suspend", "100"], {
+const hook = (phase: string, files: Record<string, string> = {}, mode = "suspend", type = "lxc") =>
+  runScript("backups/backup-hook.sh", [phase, mode, "100"], {
     files,
     programs: { "@PROGRAM@": "exit 4" },
     // The script sets its own PATH, in which the mocks would be missing.
-    prelude: `TARGET=/dump/${BASE}.tar.gz\nmocks=$PATH\nmkdir usr\nln -s "$mocks" usr/bin\n`,
+    prelude: `VMTYPE=${type}\nTARGET=/dump/${BASE}.tar.gz\nmocks=$PATH\nmkdir usr\nln -s "$mocks" usr/bin\n`,
   });
 
-test("the hook asks tailmox only before a guest's backup, and passes on its refusal", () => {
+test("the hook asks tailmox before a guest's backup, and passes on its refusal", () => {
   expect(hook("job-start")).toMatchObject({ status: 0, calls: [] });
   expect(hook("backup-start")).toMatchObject({
     status: 4,
     calls: [`@PROGRAM@ copy --before-backup 100-suspend-${BASE}.tar.gz`],
   });
+});
+
+test("the hook asks again directly before a container is frozen, and keeps the archives protected", () => {
+  const files = { [`${DUMP}/${BASE}.tar.gz.protected`]: "tailmox\n" };
+  for (const mode of ["suspend", "snapshot"])
+    expect(hook("pre-stop", files, mode)).toMatchObject({
+      status: 4,
+      calls: ["@PROGRAM@ copy --before-backup 100-freeze"],
+      files,
+    });
+  expect(hook("pre-stop", files, "stop")).toMatchObject({ status: 0, calls: [], files });
+  expect(hook("pre-stop", files, "snapshot", "qemu")).toMatchObject({ status: 0, calls: [], files });
 });
 
 test("the hook deletes what an interrupted backup has left, but not the directory of the present one", () => {

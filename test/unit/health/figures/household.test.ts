@@ -11,7 +11,7 @@ import { thinPoolOn, usageOf } from "../../../sim/thin-pools.ts";
 import { limitUplinks } from "../../../sim/uplink.ts";
 import { failover } from "../../failover/on-simulator.ts";
 import { returnHome } from "../../setup/home-story.ts";
-import { dashboardOn, GUESTS, homeWith, household, statusOn, withFuse } from "./stories.ts";
+import { dashboardOn, GUESTS, homeWith, household, statusOn, withoutBackup } from "./stories.ts";
 import { chooseToLeaveOut } from "./views.ts";
 
 const statesOf = ({ guests }: Pick<Figures, "guests">) => guests?.map(({ state }) => state).join(" ");
@@ -121,7 +121,7 @@ test(
   "the headline counts two unprotected guests of six, and then a pool fills",
   () =>
     household(
-      homeWith([...GUESTS.slice(0, 4), withFuse("a"), withFuse("b")], 250),
+      homeWith([...GUESTS.slice(0, 4), withoutBackup("a"), withoutBackup("b")], 250),
       async ({ sim, passDays }) => {
         await typeCommand(sim, "pve1", "replicate --leave-out /mnt/hdd/pictures --yes");
         const page = await dashboardOn(sim, "pve1");

@@ -37,8 +37,8 @@ export const GUESTS = [
   inDirectory("music"),
 ];
 
-/** Nothing protects it without a shutdown, to which the owner has not agreed. */
-export const withFuse = (name: string) => inDirectory(name, "features: fuse=1\n");
+/** It cannot have a replica either, so nothing protects it. */
+export const withoutBackup = (name: string) => inDirectory(name, "tags: tailmox-no-backup\n");
 
 export interface Household extends Story {
   /** Lets days pass, in which each guest overwrites some of its data and guest 102 adds `dailyBytes`. */

@@ -5,6 +5,7 @@ import { mkdirSync, mkdtempSync, readFileSync, rmSync, symlinkSync, writeFileSyn
 import { tmpdir } from "node:os";
 import { dirname, join } from "node:path";
 import { projectDir } from "../../../../lab/paths.ts";
+import { FIND_FUSE_SERVER } from "../../../../src/host/programs.ts";
 
 const MODULE = String.raw`
 sub get { open my $f, '<', $_[0] or return ''; join '', <$f> }
@@ -115,9 +116,16 @@ test.each([
   ["/lxc/100/ns", "/dev/null", "FROZEN snapshot RUNNING done"],
   ["/lxc/1000/ns", "/dev/fuse", "FROZEN snapshot RUNNING done"],
 ])("with the feature FUSE, a process in %s that has opened %s leads to: %s", (cgroup, file, expected) => {
-  put({ "proc/8/cgroup": `0::${cgroup}\n`, "proc/8/fd/0": "" });
+  put({ "proc/7/cgroup": "0::/lxc/100/ns\n", "proc/8/cgroup": `0::${cgroup}\n`, "proc/8/fd/0": "" });
   symlinkSync(file, join(root, "proc/8/fd/3"));
-  expect(quiesce("run pct", "", { fuse: true })).toBe(expected);
+  expect(quiesce("run pct", "", { fuse: FIND_FUSE_SERVER })).toBe(expected);
+});
+
+test("with the feature FUSE, a container is not frozen if its processes cannot be seen, or the search fails", () => {
+  for (const fuse of [FIND_FUSE_SERVER, ["false"]]) {
+    put({ log: "" });
+    expect(quiesce("run pct", "", { fuse })).toBe("snapshot done");
+  }
 });
 
 test("a VM without an agent needs only the monitor's module", () => {
