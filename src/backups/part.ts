@@ -43,7 +43,7 @@ import {
 } from "../storage/archives/jobs.ts";
 import { lacksArchiveVolume } from "../storage/thin/archive-volume.ts";
 import hookScript from "./backup-hook.sh" with { type: "text" };
-import { exclusionProblems } from "./exclusions.ts";
+import { findExclusions } from "./exclusions.ts";
 import { isRequested } from "./first-backup.ts";
 import { blockingProblems, laterStart, readOtherJobs } from "./other-jobs.ts";
 import { previewCopies } from "./preview.ts";
@@ -75,16 +75,18 @@ export const backupCopiesPart: Part = {
     const { here } = cluster;
     const isOn = settings.get(BACKUP_COPIES) === true;
     const [stored, hook] = await Promise.all([readCopies(cluster), here.text(BACKUP_HOOK)]);
-    if (!isOn && stored.length === 0 && hook === undefined) return { steps: await discardSteps(here, []) };
+    const exclusions = await findExclusions(cluster, node, isOn);
+    if (!isOn && stored.length === 0 && hook === undefined)
+      return { steps: await discardSteps(here, []), problems: exclusions };
     const planned = isOn ? await planBackups(cluster, node) : [];
     const { homes } = await cluster.config();
     // Any node ends the promise for a guest that has moved or gone, because its former node may be off.
     const isOthers = ({ guest, from }: BackupCopy) => isOn && from !== node && homes.get(guest) === from;
     const own = planned.flatMap(({ copy }) => copy ?? []);
     const wanted = [...stored.filter(isOthers), ...own];
-    const defaults = (own.length > 0 && (await here.text(VZDUMP_CONF))) || "";
     const made = own.filter(({ storage }) => storage === COPIES_STORAGE);
-    const others = made.length > 0 ? await readOtherJobs(cluster, node, defaults) : [];
+    const others =
+      made.length > 0 ? await readOtherJobs(cluster, node, (await here.text(VZDUMP_CONF)) ?? "") : [];
     const start = laterStart(planned, others);
     const steps: PartStep[] = [];
     if (isOn && hook !== HOOK) steps.push(WRITE_HOOK);
@@ -105,7 +107,7 @@ export const backupCopiesPart: Part = {
     const problems = [
       ...problemsOf(node, planned, unreadable, isUsed && (await lacksArchiveVolume(here))),
       ...(await lockProblems(here, planned)),
-      ...exclusionProblems(node, planned, defaults),
+      ...exclusions,
       ...(start ? [] : blockingProblems(node, made.map(measured), others)),
     ];
     const starts = steps.length > 0 ? [] : await startSteps(cluster, waiting, own);

@@ -23,10 +23,9 @@ import { isDaily } from "./backup-age.ts";
 import { planReplica, stepOf } from "./plan.ts";
 
 export type BackupPlan =
-  | {
-      readonly step: "none";
-      readonly reason: "unwanted" | "one-site" | "replica" | "offsite-disks" | "offsite-job";
-    }
+  | { readonly step: "none"; readonly reason: "unwanted" | "one-site" | "replica" | "offsite-disks" }
+  /** `jobs` are all of the owner's that write to another site, because a failover restores the newest backup of any. */
+  | { readonly step: "none"; readonly reason: "offsite-job"; readonly jobs: readonly BackupJob[] }
   /** One of the owner's jobs writes archives at the guest's own site. */
   | { readonly step: "copy"; readonly job: BackupJob; readonly storage: string }
   /**
@@ -84,9 +83,10 @@ export function planBackup(guest: GuestSetup, jobs: readonly BackupJob[], facts:
     });
   // A Proxmox Backup Server has no files that could be copied.
   const usable = owners.filter(({ storage }) => isOffsite(storage) || folderOf(storage, "backup"));
+  const offsite = usable.flatMap(({ job, storage }) => (isOffsite(storage) ? job : []));
   const byOwner = (some: typeof usable): BackupPlan | undefined =>
     some.some(({ storage }) => isOffsite(storage))
-      ? { step: "none", reason: "offsite-job" }
+      ? { step: "none", reason: "offsite-job", jobs: offsite }
       : some[0] && { step: "copy", job: some[0].job, storage: some[0].storage.id };
   const daily = byOwner(usable.filter(({ job }) => isDaily(pauseOf(job))));
   if (daily) return daily;

@@ -2,7 +2,7 @@
 
 import { expect, test } from "bun:test";
 import { untilIdle } from "../../sim/days.ts";
-import { addBackupStorage } from "../../sim/programs/backups.ts";
+import { addBackupStorage, backUp } from "../../sim/programs/backups.ts";
 import { type Simulator, simulate } from "../../sim/simulator.ts";
 import { setServer } from "../failover/from-backup/two-homes.ts";
 import { statusOn } from "../health/figures/stories.ts";
@@ -71,6 +71,38 @@ test("they also name what the owner's job excludes, if its archives are copied",
     expect(said(sim)).toContain("lack /srv and /opt, which your backup job own excludes");
     expect(await problemsIn(sim)).toMatchObject([{ id: "backup-incomplete", guests: ["100"] }]);
   }));
+
+test.each([
+  ["on", "\texclude-path /srv\n", "", "lack /srv, which your backup job own excludes"],
+  ["off", "\texclude-path /srv\n", "", "lack /srv, which your backup job own excludes"],
+  ["off", "", "exclude-path: /srv\n", "lack /srv, which /etc/vzdump.conf on pve1 excludes"],
+] as const)(
+  "with the copies %s, a container is incomplete if the owner's job at another site has %j and the defaults %j",
+  (value, option, defaults, lack) =>
+    simulate(PAIR, async (sim) => {
+      await loadPair(sim, { guests: { 100: container("100", 4), 101: VM } });
+      addBackupStorage(sim, "pbs");
+      await setServer(sim, "vault", "parents");
+      const job = "vzdump: own\n\tschedule 00:30\n\tall 1\n\tstorage vault\n";
+      const statesWith = async (jobs: string, text: string) => {
+        sim.node("pve1").write(JOBS, jobs);
+        sim.node("pve1").write(DEFAULTS, text);
+        await sim.applySettings();
+        return (await statusOn(sim, "pve2")).figures?.guests;
+      };
+      for (const id of ["100", "101"]) backUp(sim, id);
+      await statesWith(job, "");
+      await switchCopies(sim, value);
+      expect(await statesWith(job + option, defaults)).toMatchObject([
+        { state: "partial", detail: expect.stringContaining(lack) },
+        { state: "protected" },
+      ]);
+      expect(await statesWith(`${job}\texclude-path /var/cache\n`, "")).toMatchObject([
+        { state: "protected" },
+        { state: "protected" },
+      ]);
+    }),
+);
 
 test('a run that has waited for quorum until the afternoon shuts no guest down, but "Run now" does', () =>
   simulate({ ...PAIR, qdevice: false }, async (sim) => {
