@@ -7,6 +7,7 @@
 
 export { requestBackups } from "./first-backup.ts";
 export { findSkipped } from "./fuse.ts";
+export { findMountPoints, type MountPoint, withMountPoints } from "./mount-points.ts";
 export { backupCopiesPart } from "./part.ts";
 export { previewCopies } from "./preview.ts";
 export { type Outlook, type PlannedBackup, planBackups } from "./promises.ts";

@@ -46,7 +46,7 @@ import {
 import type { PlannedBackup } from "./promises.ts";
 
 /** `bytes` is an upper limit for its archive, or 0 if the guest could not be measured. */
-type Sized = PlannedBackup & { readonly copy: BackupCopy; readonly bytes: number };
+export type Sized = PlannedBackup & { readonly copy: BackupCopy; readonly bytes: number };
 
 interface CopiesPreview {
   readonly lines: readonly string[];
@@ -61,18 +61,7 @@ export async function previewCopies(
   settings: Settings,
   planned: readonly PlannedBackup[],
 ): Promise<CopiesPreview> {
-  const { storages } = await cluster.config();
-  const sized: Sized[] = [];
-  const unknown: string[] = [];
-  for (const { copy, ...one } of planned) {
-    if (!copy) continue;
-    let bytes = 0;
-    const error = await obstacleOf(async () => {
-      bytes = await readDataBytes(await cluster.node(copy.from), storages, one.guest);
-    });
-    if (error) unknown.push(`!! The figures lack ${one.guest.title}: ${reasonOf(error)}.`);
-    sized.push({ ...one, copy, bytes });
-  }
+  const { sized, unknown } = await measure(cluster, planned);
   const nodes = [...new Set(sized.flatMap(({ copy }) => [copy.from, copy.to]))];
   const spaces = await Promise.all(nodes.map((name) => spaceOn(cluster, name, sized)));
   const routes = [...Map.groupBy(sized, ({ copy }) => `${copy.from} ${copy.to}`).values()];
@@ -110,6 +99,23 @@ export async function previewCopies(
     return failingAfter(clock.now(), sum(first), others) ? [] : first.map(({ guest }) => guest.id);
   });
   return { lines, volumeSteps: spaces.flatMap((one) => one.volumeSteps), startable };
+}
+
+/** `unknown` has a line for each guest that could not be measured. */
+export async function measure(cluster: Cluster, planned: readonly PlannedBackup[]) {
+  const { storages } = await cluster.config();
+  const sized: Sized[] = [];
+  const unknown: string[] = [];
+  for (const { copy, ...one } of planned) {
+    if (!copy) continue;
+    let bytes = 0;
+    const error = await obstacleOf(async () => {
+      bytes = await readDataBytes(await cluster.node(copy.from), storages, one.guest);
+    });
+    if (error) unknown.push(`!! The figures lack ${one.guest.title}: ${reasonOf(error)}.`);
+    sized.push({ ...one, copy, bytes });
+  }
+  return { sized, unknown };
 }
 
 /** A node whose guests get a copy. */
@@ -238,22 +244,26 @@ async function trafficOf(cluster: Cluster, settings: Settings, own: readonly Siz
 }
 
 /** An archive is replaced only by a complete one, and the mode "suspend" also needs room for a copy of the files. */
-async function spaceOn(
+export async function spaceOn(
   cluster: Cluster,
   name: string,
   sized: readonly Sized[],
-): Promise<Omit<CopiesPreview, "startable">> {
+): Promise<Omit<CopiesPreview, "startable"> & { readonly fits: boolean }> {
   const own = sized.filter(
     ({ copy }) => copy.to === name || (copy.from === name && copy.storage === COPIES_STORAGE),
   );
-  if (own.length === 0) return { lines: [], volumeSteps: [] };
+  if (own.length === 0) return { lines: [], volumeSteps: [], fits: true };
   const peakOf = ({ copy, plan, bytes }: Sized) =>
     copy.from === name && plan.step === "back-up" && plan.mode === "suspend" ? 2 * bytes : bytes;
   const needBytes = sum(own) + Math.max(...own.map(peakOf));
   const need = `The archives take up to ${size(needBytes)} on ${name}`;
   const node = await onlineNode(cluster, name);
   if (!node)
-    return { lines: [`!! ${need}, which does not answer, so its room is not known.`], volumeSteps: [] };
+    return {
+      lines: [`!! ${need}, which does not answer, so its room is not known.`],
+      volumeSteps: [],
+      fits: false,
+    };
   const room = await readRoom(cluster, node);
   const isUnmounted = await lacksArchiveVolume(node);
   const present = (isUnmounted ? [] : await listArchives(node, ARCHIVES_PATH)).filter((one) =>
@@ -270,6 +280,7 @@ async function spaceOn(
   return {
     lines: needBytes > roomBytes ? [line, warning] : [line],
     volumeSteps: isBetter ? [volume.step] : [],
+    fits: needBytes <= roomBytes,
   };
 }
 

@@ -2,20 +2,24 @@
 
 import {
   backupCopiesPart,
+  findMountPoints,
   findSkipped,
+  type MountPoint,
   type Outlook,
   type PlannedBackup,
   planBackups,
   previewCopies,
   requestBackups,
+  withMountPoints,
 } from "../backups/index.ts";
 import type { Cluster } from "../cluster/cluster.ts";
-import { formatGuests } from "../format.ts";
+import { UserError } from "../errors.ts";
+import { formatGuests, size } from "../format.ts";
 import { applySteps, joinResults, type Step } from "../host/step.ts";
 import { agreed } from "../host/ui.ts";
 import { applyOnAll, resultOfReports, settingSteps } from "../parts/steps.ts";
 import { editPveFile } from "../pve/files/write.ts";
-import { parseGuestConfig, tagsOf } from "../pve/guests/config.ts";
+import { parseGuestConfig, sizeOf, tagsOf } from "../pve/guests/config.ts";
 import { withSettings } from "../pve/guests/edit-config.ts";
 import { configPath, type GuestSetup } from "../pve/guests/guest.ts";
 import { STOP_TAG } from "../state/records/backup-copies.ts";
@@ -30,16 +34,19 @@ export async function offerCopies(
 ): Promise<void> {
   const { cluster, guide, options, ui } = setup;
   const stopped = await askWhichStop(setup, before);
+  const included = await askWhichIncluded(setup, before);
   const withTags = (guest: GuestSetup) =>
     stopped.some(({ id }) => id === guest.id)
       ? { ...guest, settings: new Map([...guest.settings, ["tags", withStopTag(guest)]]) }
       : guest;
   const changes = [[BACKUP_COPIES, "on"]] as const;
-  const planned = await planBackups(cluster, undefined, { ...outlook, changed: withTags });
+  const changed = (guest: GuestSetup) => withMountPoints(withTags(guest), included);
+  const planned = await planBackups(cluster, undefined, { ...outlook, changed });
   const { lines, volumeSteps, startable } = await previewCopies(cluster, settings.with(changes), planned);
   const steps = [
     ...volumeSteps,
     ...stopped.map(tagStep),
+    ...included.map(includeStep),
     ...(await settingSteps(cluster, changes, [backupCopiesPart.id])),
   ];
   if (!(await agreed({ command: "setup", title: "Plan", steps, losses: lines }, options, ui))) return;
@@ -101,6 +108,51 @@ function tagStep(guest: GuestSetup): Step {
         update,
         "remove the tag in the web interface",
       );
+      return "done";
+    },
+  };
+}
+
+async function askWhichIncluded(
+  { cluster, guide }: Setup,
+  planned: readonly PlannedBackup[],
+): Promise<MountPoint[]> {
+  const points = await findMountPoints(cluster, planned);
+  if (!guide || points.length === 0) return points;
+  const idOf = ({ guest, volume }: MountPoint) => `${guest.id}:${volume.slot}`;
+  const ids = await guide.pickMany(
+    "A backup leaves these mount points out, but there is room for them. Which should it include?",
+    points.map((one) => [idOf(one), nameOf(one)]),
+    points.map(idOf),
+  );
+  return points.filter((one) => ids.includes(idOf(one)));
+}
+
+function nameOf({ guest, volume }: MountPoint): string {
+  return `${volume.options.get("mp") ?? volume.slot} (${size(sizeOf(volume))}) of ${guest.title}`;
+}
+
+/** It writes the file itself, because `pct set` would leave the option pending until the container restarts. */
+function includeStep(point: MountPoint): Step {
+  const { guest, volume } = point;
+  const { slot } = volume;
+  const title = `include ${nameOf(point)} in its backups, by adding backup=1 to ${slot}`;
+  const update = (text: string | undefined) => {
+    const { settings } = parseGuestConfig(text ?? "");
+    if (text && settings.get(slot) === guest.settings.get(slot))
+      return withSettings(text, new Map([[slot, withMountPoints(guest, [point]).settings.get(slot)]]));
+    throw new UserError("E_COPY_GUEST", `${slot} of ${guest.title} has changed since the plan`, {
+      likely: "the guest was edited, moved or deleted meanwhile",
+      fix: "run tailmox setup again",
+    });
+  };
+  return {
+    name: `${slot} of guest ${guest.id}`,
+    title,
+    usually: "usually under 1 s",
+    async do(host) {
+      const undo = 'clear "Backup" for that mount point in the web interface';
+      await editPveFile(host, configPath(guest, guest.home), title, update, undo);
       return "done";
     },
   };
