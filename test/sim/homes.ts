@@ -25,7 +25,7 @@ import { findVolume, isOnThin, kindOf } from "./storages.ts";
 import { addThinPool, thinPoolOf, thinPoolOn } from "./thin-pools.ts";
 import { largeWrite, type SimNode, type Space } from "./world.ts";
 
-/* Puts a lived-in Proxmox host on the simulator, at its real sizes. test/homes/ has five of them. */
+/* Puts a lived-in Proxmox host on the simulator, at its real sizes. test/homes/ has six of them. */
 
 export interface Home {
   /** Its storage.cfg. The default is that of a default installation. */

@@ -4,7 +4,7 @@ import { expect, test } from "bun:test";
 import { HOME_NAMES, readHome } from "../../sim/homes.ts";
 import { parsedOn } from "../../sim/programs/guest-tasks.ts";
 import { failback } from "../failover/failback/simulated.ts";
-import { afterSetup, loseHome, passNight, returnHome, type Story } from "./home-story.ts";
+import { afterSetup, loseHome, passNight, returnHome } from "./home-story.ts";
 
 /** The guests whose system disk is on LVM-thin, without the router and the templates. */
 const EXPECTED: Readonly<Record<string, readonly string[]>> = {
@@ -13,6 +13,7 @@ const EXPECTED: Readonly<Record<string, readonly string[]>> = {
   "nas-in-a-guest": ["101", "102", "103"],
   "no-thin-pool": [],
   "one-big-data-pool": ["100", "101", "102", "103", "104"],
+  "one-folder-for-many": ["100", "101", "102", "103", "104", "105", "106", "107", "108", "109", "110"],
 };
 
 /** The settings that give a guest a disk, a mount, a device or its user IDs. tailmox may add `replicate=0` to them. */
@@ -54,40 +55,19 @@ test.each(HOME_NAMES)(
     }),
 );
 
-/** After nothing but Enter, these stay off: the router, and the containers that a backup would have to shut down. */
-const STAY_OFF: Readonly<Record<string, readonly string[]>> = {
-  "nas-in-a-guest": ["100", "105", "106", "107", "108", "109", "111", "112"],
-};
-
-async function startedAfterTwoNights(name: string, acceptsAll: boolean) {
-  const play = async (story: Story) => {
-    await passNight(story.sim);
-    await passNight(story.sim);
-    const { started } = await loseHome(story);
-    const off = story.guests.filter(({ id }) => !started.includes(id));
-    return {
-      count: started.length,
-      off: off.map(({ id }) => id),
-      routers: off.filter(({ isRouter }) => isRouter).length,
-    };
-  };
-  return afterSetup(readHome(name), play, undefined, acceptsAll);
-}
-
-test("two nights after nothing but Enter, 27 of the 35 guests start at the other site", async () => {
-  let count = 0;
-  for (const name of HOME_NAMES) {
-    const result = await startedAfterTwoNights(name, false);
-    expect<unknown>([name, result.off]).toEqual([name, STAY_OFF[name] ?? []]);
-    count += result.count;
-  }
-  expect(count).toBe(27);
-}, 300_000);
-
+// test/unit/directories/homes.test.ts has the result after nothing but Enter.
 test.each(HOME_NAMES)(
   "%s: after every offer has been accepted, all guests but the router start there",
-  async (name) => {
-    const { off, routers } = await startedAfterTwoNights(name, true);
-    expect(off).toHaveLength(routers);
-  },
+  (name) =>
+    afterSetup(
+      readHome(name),
+      async (story) => {
+        await passNight(story.sim);
+        await passNight(story.sim);
+        const { started } = await loseHome(story);
+        expect(story.guests.filter(({ id, isRouter }) => !isRouter && !started.includes(id))).toEqual([]);
+      },
+      undefined,
+      true,
+    ),
 );
