@@ -14,7 +14,9 @@ print $is_found ? "found\n" : @processes ? "none\n" : "unknown\n";
 # A process may have ended since it was listed.
 sub cgroups_of {
     my ($process) = @_;
-    open my $file, '<', "$process/cgroup" or return $!{ENOENT} || $!{ESRCH} ? '' : die "$process/cgroup: $!\n";
+    my $is_open = open my $file, '<', "$process/cgroup";
+    return '' if !$is_open && ($!{ENOENT} || $!{ESRCH});
+    die "$process/cgroup: $!\n" if !$is_open;
     my $text = join '', <$file>;
     close $file;
     return $text;
