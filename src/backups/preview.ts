@@ -34,6 +34,7 @@ import { listArchives, totalBytes } from "../storage-tools/rsync/archives.ts";
 import { sendsDifference } from "../storage-tools/rsync/rsync.ts";
 import { readRoom } from "./claim-space.ts";
 import { exclusionProblems } from "./exclusions.ts";
+import { findSkipped, mayBeSkipped, stopAdvice } from "./fuse.ts";
 import {
   BACKUP_BYTES_PER_MS,
   blockingProblems,
@@ -42,11 +43,10 @@ import {
   type OtherJob,
   readOtherJobs,
 } from "./other-jobs.ts";
-import { stopAdvice } from "./problems.ts";
 import type { PlannedBackup } from "./promises.ts";
 
 /** `bytes` is an upper limit for its archive, or 0 if the guest could not be measured. */
-type Sized = PlannedBackup & { readonly copy: BackupCopy; readonly bytes: number };
+export type Sized = PlannedBackup & { readonly copy: BackupCopy; readonly bytes: number };
 
 interface CopiesPreview {
   readonly lines: readonly string[];
@@ -61,22 +61,11 @@ export async function previewCopies(
   settings: Settings,
   planned: readonly PlannedBackup[],
 ): Promise<CopiesPreview> {
-  const { storages } = await cluster.config();
-  const sized: Sized[] = [];
-  const unknown: string[] = [];
-  for (const { copy, ...one } of planned) {
-    if (!copy) continue;
-    let bytes = 0;
-    const error = await obstacleOf(async () => {
-      bytes = await readDataBytes(await cluster.node(copy.from), storages, one.guest);
-    });
-    if (error) unknown.push(`!! The figures lack ${one.guest.title}: ${reasonOf(error)}.`);
-    sized.push({ ...one, copy, bytes });
-  }
+  const { sized, unknown } = await measure(cluster, planned);
   const nodes = [...new Set(sized.flatMap(({ copy }) => [copy.from, copy.to]))];
   const spaces = await Promise.all(nodes.map((name) => spaceOn(cluster, name, sized)));
   const routes = [...Map.groupBy(sized, ({ copy }) => `${copy.from} ${copy.to}`).values()];
-  const blocked = planned.filter(({ plan }) => plan.step === "blocked");
+  const skipped = await findSkipped(cluster, planned);
   const homes = await Promise.all(
     [...Map.groupBy(sized, ({ copy }) => copy.from)].map(([name, own]) => readHome(cluster, name, own)),
   );
@@ -97,21 +86,36 @@ export async function previewCopies(
     ...homes.flatMap(({ name, own, defaults }) =>
       exclusionProblems(name, own, defaults).map(({ what, fix }) => `!! ${capitalized(what)}. ${fix}`),
     ),
-    ...(blocked.length > 0
-      ? [
-          `!! No backup is made of ${named(blocked)}, because freezing a container with FUSE can hang it. ${stopAdvice(blocked)}`,
-        ]
-      : []),
+    ...fuseLines(sized, skipped),
     sized.length > 0
       ? "A guest that is restored from such a copy loses what it has written since its backup, which can be a day or more. " +
         `Later guests without a replica are added automatically, unless they have the Proxmox tag ${NO_BACKUP_TAG}.`
       : `A later guest without a replica is backed up every night, and its archive is sent to another site, unless it has the Proxmox tag ${NO_BACKUP_TAG}.`,
   ];
   const startable = homes.flatMap(({ own, others }) => {
-    const first = own.filter((one) => isOurs(one) && !one.copy.stops && !one.copy.last);
+    const first = own.filter(
+      (one) => isOurs(one) && !one.copy.stops && !one.copy.last && !skipped.includes(one.guest),
+    );
     return failingAfter(clock.now(), sum(first), others) ? [] : first.map(({ guest }) => guest.id);
   });
   return { lines, volumeSteps: spaces.flatMap((one) => one.volumeSteps), startable };
+}
+
+/** `unknown` has a line for each guest that could not be measured. */
+export async function measure(cluster: Cluster, planned: readonly PlannedBackup[]) {
+  const { storages } = await cluster.config();
+  const sized: Sized[] = [];
+  const unknown: string[] = [];
+  for (const { copy, ...one } of planned) {
+    if (!copy) continue;
+    let bytes = 0;
+    const error = await obstacleOf(async () => {
+      bytes = await readDataBytes(await cluster.node(copy.from), storages, one.guest);
+    });
+    if (error) unknown.push(`!! The figures lack ${one.guest.title}: ${reasonOf(error)}.`);
+    sized.push({ ...one, copy, bytes });
+  }
+  return { sized, unknown };
 }
 
 /** A node whose guests get a copy. */
@@ -147,6 +151,22 @@ function effectsOfStart({ tool, settings }: GuestSetup): string[] {
 
 function startLine(guest: GuestSetup): string {
   return `!! Each backup starts ${guest.title}, which is off, in the paused state. That ${listed(effectsOfStart(guest))}. To leave it out, give it the Proxmox tag ${NO_BACKUP_TAG}.`;
+}
+
+function fuseLines(sized: readonly Sized[], skipped: readonly GuestSetup[]): string[] {
+  const others = sized.filter((one) => mayBeSkipped(one) && !skipped.includes(one.guest));
+  return [
+    ...(others.length > 0
+      ? [
+          `FUSE is allowed in ${named(others)}. On a night when a container is using it, its backup is skipped with an alert, because a freeze could hang it.`,
+        ]
+      : []),
+    ...(skipped.length > 0
+      ? [
+          `!! FUSE is in use in ${formatGuests(skipped.map(({ id }) => id))}. For as long as that lasts, the backup is skipped with an alert, because a freeze could hang the container. ${stopAdvice(skipped)}`,
+        ]
+      : []),
+  ];
 }
 
 function isOurs({ plan }: PlannedBackup): boolean {
@@ -224,22 +244,26 @@ async function trafficOf(cluster: Cluster, settings: Settings, own: readonly Siz
 }
 
 /** An archive is replaced only by a complete one, and the mode "suspend" also needs room for a copy of the files. */
-async function spaceOn(
+export async function spaceOn(
   cluster: Cluster,
   name: string,
   sized: readonly Sized[],
-): Promise<Omit<CopiesPreview, "startable">> {
+): Promise<Omit<CopiesPreview, "startable"> & { readonly fits: boolean }> {
   const own = sized.filter(
     ({ copy }) => copy.to === name || (copy.from === name && copy.storage === COPIES_STORAGE),
   );
-  if (own.length === 0) return { lines: [], volumeSteps: [] };
+  if (own.length === 0) return { lines: [], volumeSteps: [], fits: true };
   const peakOf = ({ copy, plan, bytes }: Sized) =>
     copy.from === name && plan.step === "back-up" && plan.mode === "suspend" ? 2 * bytes : bytes;
   const needBytes = sum(own) + Math.max(...own.map(peakOf));
   const need = `The archives take up to ${size(needBytes)} on ${name}`;
   const node = await onlineNode(cluster, name);
   if (!node)
-    return { lines: [`!! ${need}, which does not answer, so its room is not known.`], volumeSteps: [] };
+    return {
+      lines: [`!! ${need}, which does not answer, so its room is not known.`],
+      volumeSteps: [],
+      fits: false,
+    };
   const room = await readRoom(cluster, node);
   const isUnmounted = await lacksArchiveVolume(node);
   const present = (isUnmounted ? [] : await listArchives(node, ARCHIVES_PATH)).filter((one) =>
@@ -256,6 +280,7 @@ async function spaceOn(
   return {
     lines: needBytes > roomBytes ? [line, warning] : [line],
     volumeSteps: isBetter ? [volume.step] : [],
+    fits: needBytes <= roomBytes,
   };
 }
 

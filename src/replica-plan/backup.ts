@@ -9,7 +9,7 @@ import type { Section } from "../pve/files/section-file.ts";
 import type { BackupJob } from "../pve/guests/backup-jobs.ts";
 import { savedDisks } from "../pve/guests/backup-target.ts";
 import { hasTag, isSet, systemDiskOf } from "../pve/guests/config.ts";
-import { usesFuse } from "../pve/guests/fuse.ts";
+import { allowsFuse } from "../pve/guests/fuse.ts";
 import type { GuestSetup } from "../pve/guests/guest.ts";
 import { isAvailableOn, isShared, storageOf } from "../pve/guests/storage.ts";
 import { folderOf } from "../pve/guests/storage-location.ts";
@@ -23,19 +23,20 @@ import { isDaily } from "./backup-age.ts";
 import { planReplica, stepOf } from "./plan.ts";
 
 export type BackupPlan =
-  | {
-      readonly step: "none";
-      readonly reason: "unwanted" | "one-site" | "replica" | "offsite-disks" | "offsite-job";
-    }
+  | { readonly step: "none"; readonly reason: "unwanted" | "one-site" | "replica" | "offsite-disks" }
+  /** `jobs` are all of the owner's that write to another site, because a failover restores the newest backup of any. */
+  | { readonly step: "none"; readonly reason: "offsite-job"; readonly jobs: readonly BackupJob[] }
   /** One of the owner's jobs writes archives at the guest's own site. */
   | { readonly step: "copy"; readonly job: BackupJob; readonly storage: string }
   /**
    * tailmox's job backs it up. In the mode "suspend", vzdump first copies all of a container's files. `rareJob` is a job of
    * the owner that would have served if it ran every day.
    */
-  | { readonly step: "back-up"; readonly mode: "snapshot" | "suspend" | "stop"; readonly rareJob?: BackupJob }
-  /** Every mode but "stop" freezes a container, and Proxmox does not stop one that HA manages. */
-  | { readonly step: "blocked"; readonly reason: "needs-stop" | "needs-stop-under-ha" };
+  | {
+      readonly step: "back-up";
+      readonly mode: "snapshot" | "suspend" | "stop";
+      readonly rareJob?: BackupJob;
+    };
 
 export interface BackupFacts {
   readonly cluster: ClusterFacts;
@@ -82,19 +83,20 @@ export function planBackup(guest: GuestSetup, jobs: readonly BackupJob[], facts:
     });
   // A Proxmox Backup Server has no files that could be copied.
   const usable = owners.filter(({ storage }) => isOffsite(storage) || folderOf(storage, "backup"));
+  const offsite = usable.flatMap(({ job, storage }) => (isOffsite(storage) ? job : []));
   const byOwner = (some: typeof usable): BackupPlan | undefined =>
     some.some(({ storage }) => isOffsite(storage))
-      ? { step: "none", reason: "offsite-job" }
+      ? { step: "none", reason: "offsite-job", jobs: offsite }
       : some[0] && { step: "copy", job: some[0].job, storage: some[0].storage.id };
   const daily = byOwner(usable.filter(({ job }) => isDaily(pauseOf(job))));
   if (daily) return daily;
 
-  const isUnderHa = guest.ha === "started";
   const rare = usable[0] && { rareJob: usable[0].job };
-  if (hasTag(guest, STOP_TAG) && !isUnderHa) return { step: "back-up", mode: "stop", ...rare };
-  // A weekly backup is better than none.
-  if (usesFuse(guest))
-    return byOwner(usable) ?? { step: "blocked", reason: isUnderHa ? "needs-stop-under-ha" : "needs-stop" };
+  // Proxmox does not stop a guest that HA manages.
+  if (hasTag(guest, STOP_TAG) && guest.ha !== "started") return { step: "back-up", mode: "stop", ...rare };
+  // tailmox's job may have to skip such a container every night (src/backups/fuse.ts), and a weekly backup is better than none.
+  const weekly = allowsFuse(guest) && byOwner(usable);
+  if (weekly) return weekly;
   const mode = guest.tool === "pct" && lacksSnapshots(guest, cluster) ? "suspend" : "snapshot";
   return { step: "back-up", mode, ...rare };
 }
