@@ -7,8 +7,10 @@ import {
   BACKUP_COPIES_STATE,
   BACKUP_HOOK,
   COPIES_PATH,
+  COPIES_STORAGE,
   COPIES_UNIT,
   INCOMING_PATH,
+  STOP_TAG,
 } from "../../src/state/records/backup-copies.ts";
 import {
   expectNoTransit,
@@ -25,6 +27,7 @@ import {
   type HostName,
   prepareDefaultHosts,
 } from "../real/default-hosts.ts";
+import { scriptFile } from "../real/linux-guests.ts";
 import { bringBack, cutPower, HELPERS, sh, show } from "../real/on-default-hosts.ts";
 import { setUpWithEnter } from "../real/setup-with-enter.ts";
 import { tell } from "../real/story.ts";
@@ -46,7 +49,8 @@ dd if=/tmp/image of=$(disk ${VM} virtio0) bs=1M conv=sparse,fsync
 qm start ${VM}
 ${CONTAINER_TEMPLATE}
 pct create ${CONTAINER} /tmp/template.tar.gz --hostname files --ostype unmanaged --arch amd64 --memory 64 \\
-  --onboot 1 --unprivileged 1 --rootfs data:0 --mp0 data:0,mp=/data,backup=1
+  --onboot 1 --unprivileged 1 --features fuse=1 --rootfs data:0 --mp0 data:0,mp=/data,backup=1 \\
+  --mp1 data:0.03125,mp=/extra
 start ${CONTAINER}`;
 
 function prepare(name: string): Promise<DefaultHosts> {
@@ -54,7 +58,7 @@ function prepare(name: string): Promise<DefaultHosts> {
 }
 
 const DIGESTS = `dd if=$(disk ${VM} virtio1) bs=1M count=16 iflag=direct status=none | md5sum
-inside ${CONTAINER} 'cd /data; md5sum *.bin; stat -c "%n %u %a" *.bin'`;
+inside ${CONTAINER} 'cd /data; md5sum *.bin; stat -c "%n %u %a" *.bin; cat /extra/names'`;
 
 /** Gives both guests new data. Both hosts keep its digests under that name. */
 async function write(hosts: DefaultHosts, host: HostName, name: string, mib: number): Promise<void> {
@@ -63,7 +67,7 @@ async function write(hosts: DefaultHosts, host: HostName, name: string, mib: num
     host,
     `dd if=/dev/urandom of=$(disk ${VM} virtio1) bs=1M count=${mib} iflag=fullblock oflag=direct conv=fsync
     head -c ${name === "first" ? 4 * MIB : 100_000} /dev/urandom |
-      inside ${CONTAINER} 'cd /data; cat >${name}.bin; chown 33 ${name}.bin; chmod 640 ${name}.bin'
+      inside ${CONTAINER} 'cd /data; cat >${name}.bin; chown 33 ${name}.bin; chmod 640 ${name}.bin; echo ${name} >>/extra/names'
     ${DIGESTS}`,
   );
   await sh(hosts, host, `echo -n '${digests}' >/etc/pve/${name}.digests`);
@@ -150,6 +154,7 @@ async function setUp(hosts: DefaultHosts): Promise<void> {
   expect(second).toMatch(/backups +(?:waiting +the first copy has yet to arrive|done)/);
   expect(await show(hosts, "first", "cat /etc/pve/jobs.cfg")).toContain(`vmid ${VM},${CONTAINER}`);
   expect(await sh(hosts, "first", `findmnt -no FSTYPE ${COPIES_PATH}`)).toBe("ext4\n");
+  expect(await sh(hosts, "first", `pct config ${CONTAINER}`)).toMatch(/^mp1: .*backup=1/m);
 }
 
 /** vzdump has got the job's options on its command line. */
@@ -198,9 +203,9 @@ async function failBack(hosts: DefaultHosts): Promise<void> {
   await bringBack(hosts, "first");
   await show(hosts, "second", "tailmox failback --yes");
   await expectRunning(hosts, "first", "away");
-  const disks = `cd /etc/pve/local; grep -hoE '^(rootfs|mp0|virtio.): [^:]*' lxc/* qemu-server/*`;
+  const disks = `cd /etc/pve/local; grep -hoE '^(rootfs|mp.|virtio.): [^:]*' lxc/* qemu-server/*`;
   expect(await sh(hosts, "first", disks)).toBe(
-    "mp0: data\nrootfs: data\nvirtio0: local-lvm\nvirtio1: local-lvm\n",
+    "mp0: data\nmp1: data\nrootfs: data\nvirtio0: local-lvm\nvirtio1: local-lvm\n",
   );
   await expectNoTransit(hosts);
 }
@@ -224,6 +229,27 @@ async function remount(hosts: DefaultHosts): Promise<void> {
   expect(await sh(hosts, "first", "cat /etc/pve/jobs.cfg")).toMatch(/schedule (?!01:30)/);
 }
 
+/** The container opens /dev/fuse after the start of its backup has been admitted. */
+const OPEN_FUSE = `${BACKUP_HOOK} "$@" || exit
+[ $1 != backup-start ] || /usr/bin/lxc-attach ${CONTAINER} -- /bin/sh -c '/bin/sleep 600 3</dev/fuse &' >/dev/null 2>&1`;
+
+async function useFuse(hosts: DefaultHosts): Promise<void> {
+  await sh(hosts, "first", scriptFile("/root/open-fuse", OPEN_FUSE));
+  const archives = await listed(hosts, "first");
+  for (const script of ["/root/open-fuse", BACKUP_HOOK]) {
+    const backUp = `vzdump ${CONTAINER} --storage ${COPIES_STORAGE} --script ${script} 2>&1 || true`;
+    const log = await show(hosts, "first", backUp);
+    expect(log).toContain(`guest ${CONTAINER} is using FUSE`);
+    expect(log.includes("first sync finished")).toBe(script !== BACKUP_HOOK);
+    expect(log).not.toContain("starting final sync");
+    const state = `lxc-info -Hs ${CONTAINER}; grep ^lock /etc/pve/lxc/${CONTAINER}.conf || true`;
+    expect(await sh(hosts, "first", state)).toBe("RUNNING\n");
+  }
+  expect(await listed(hosts, "first")).toEqual(archives);
+  const findings = "systemctl start tailmox-config.service; tailmox doctor || true";
+  expect(await show(hosts, "first", findings)).toContain(STOP_TAG);
+}
+
 async function switchOff(hosts: DefaultHosts): Promise<void> {
   await show(hosts, "first", "tailmox config set backup-copies off --yes");
   expect(await sh(hosts, "first", "cat /etc/pve/jobs.cfg")).not.toContain("tailmox");
@@ -236,12 +262,16 @@ tell("nightly backups of a VM on LVM-thin and a container in a directory, to a h
   prepare,
   reopen: defaultHostsOf,
   steps: [
-    ["`setup` adds a backup job, and a thin volume for the archives", setUp],
+    ["`setup` adds a backup job, a mount point to the backup, and a thin volume for the archives", setUp],
     ["without waiting for the night, Proxmox lists both archives at the other site", firstBackup],
     ["the copy of the night's backup is killed, resumes, and sends only the difference", firstNight],
     ["after a power cut, both guests start on ZFS with the data of that night", failOver],
     ["the failback brings them to their former storages, with what they wrote", failBack],
     ["without its volume the storage is inactive, and `setup` mounts it again", remount],
+    [
+      "while the container is using FUSE, its backup is skipped before the freeze, and `doctor` says so",
+      useFuse,
+    ],
     ["switching the setting off removes the job, and keeps the archives", switchOff],
   ],
 });
