@@ -40,7 +40,7 @@ export function getsVerdict(guest: GuestSetup): boolean {
 }
 
 /**
- * Plans the failover of each node in turn, so that its guests compete for memory as they would then. `nodes` are all
+ * Plans the failover of each node in turn, so that its guests compete for memory and space as they would then. `nodes` are all
  * nodes, including those that did not answer.
  * With `lost`, these nodes fail together instead, and only their guests are returned.
  */

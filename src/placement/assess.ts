@@ -15,7 +15,14 @@ import { replicatedDisks, stepOf } from "../replica-plan/plan.ts";
 import { describeObstacles } from "../replica-plan/wording.ts";
 import { hasListedReplicas, hasPoolFor } from "../storage/probed.ts";
 import { propertiesOn } from "../storage/properties.ts";
-import { type Assessment, type AssessOptions, dataTimeOf, isRisky, withoutData } from "./assessment.ts";
+import {
+  type Assessment,
+  type AssessOptions,
+  dataTimeOf,
+  isRisky,
+  type Source,
+  withoutData,
+} from "./assessment.ts";
 import { Context } from "./checks/context.ts";
 import { checkCpuCount, checkDefaultArch, checkKvm, checkMachine, checkMemory } from "./checks/cpu.ts";
 import { checkBootDevice } from "./checks/devices.ts";
@@ -230,16 +237,25 @@ export function placeGuests(
       ),
       ...best.remarks,
     ];
-    nodes = nodes.map((node) => (node.name === best.node ? withGuest(node, guest) : node));
+    nodes = nodes.map((node) => (node.name === best.node ? withGuest(node, guest, best.source) : node));
     if (failsOverUnasked(cluster, guest)) restarted.set(guest.id, best);
     placed.push({ ...best, guest, remarks });
   }
   return { placed: placed.sort((a, b) => byBootOrder(a.guest, b.guest)), left };
 }
 
-/** The facts of a node after this guest has started there. */
-export function withGuest(node: NodeFacts, guest: GuestSetup): NodeFacts {
+/** The facts of a node after this guest has started there. A backup as its `source` also takes room on a storage. */
+export function withGuest(node: NodeFacts, guest: GuestSetup, source?: Source): NodeFacts {
   const { hardware } = node;
   const { bytes } = memoryNeedOf(guest, node);
-  return { ...node, hardware: hardware && { ...hardware, freeBytes: hardware.freeBytes - bytes } };
+  const restoredBytes = new Map(node.restoredBytes);
+  if (source?.kind === "backup" && "storageId" in source.backup.target) {
+    const { storageId, needBytes } = source.backup.target;
+    restoredBytes.set(storageId, (restoredBytes.get(storageId) ?? 0) + needBytes);
+  }
+  return {
+    ...node,
+    restoredBytes,
+    hardware: hardware && { ...hardware, freeBytes: hardware.freeBytes - bytes },
+  };
 }

@@ -47,7 +47,7 @@ export interface Obstacle {
   /** The fix changes the guest on its own node, so it is of no use in an outage. That is implied by an `override`. */
   readonly needsHome?: boolean | undefined;
   /** The option that lifts the obstacle, which also works when the guest's own node is down. */
-  readonly override?: "overcommit" | "changeHardware" | "bridgeMap";
+  readonly override?: "overcommit" | "mayNotFit" | "changeHardware" | "bridgeMap";
   /** The guest needs more memory than the node has at all, so no other guest can make room for it. */
   readonly isTooLarge?: true;
   /** The argument of --map-bridge that plugs the card into the LAN of the node's site, such as "vmbr0=vmbr0". */
@@ -161,6 +161,8 @@ export interface AssessOptions {
   readonly copiedKeys?: readonly string[] | undefined;
   /** Start it although the node has too little free memory. */
   readonly overcommit?: boolean;
+  /** Restore it although its disks would not fit if they were full. */
+  readonly mayNotFit?: boolean;
   /** Start it with fewer CPUs, another CPU type or machine version, or without a network card that has no bridge. */
   readonly changeHardware?: boolean;
   /** The bridge to use instead of one that the node lacks or that leads to another LAN there, by the name of that one. */

@@ -27,6 +27,8 @@ export interface NodeFacts extends StorageFacts {
   readonly files: ReadonlyMap<string, FileFacts>;
   /** The volumes on each shared storage that was listed, or the reason why the listing failed. */
   readonly volumes: ReadonlyMap<string, ReadonlySet<string> | string>;
+  /** What the restores of the guests that a plan has placed here take, by storage. See `withGuest`. */
+  readonly restoredBytes?: ReadonlyMap<string, number>;
 }
 
 export interface Hardware {

@@ -35,7 +35,7 @@ import { FAILOVERS_FILE, FAILOVERS_STATE } from "../state/records/failover-forma
 import { isOpen } from "../state/records/failovers.ts";
 import { initialSyncs, QUEUE_FILE, type SyncProgress } from "../state/records/initial-syncs.ts";
 import { thinFactsOf } from "../storage/probed.ts";
-import { chooseWithoutPoints } from "../versions/backup-room.ts";
+import { withoutRestorePoints } from "../versions/backup-room.ts";
 import { readBackups } from "../versions/backups.ts";
 import { isClone } from "../versions/clone-config.ts";
 import { type History, readHistories } from "./history.ts";
@@ -247,7 +247,7 @@ async function withBackups(
   );
   const backups = await readBackups([...hosts.values()], cluster.storages, [...new Set(needingBackup)], {
     onEveryStorage: true,
-    choose: (...args) => chooseWithoutPoints(reached, ...args),
+    ...withoutRestorePoints(reached),
   });
   return { ...facts, backups };
 }

@@ -5,14 +5,23 @@ import { obstacleOf } from "../errors.ts";
 import type { RestoreTarget, Space } from "../pve/guests/backup-target.ts";
 import { datasetIn } from "../pve/guests/storage.ts";
 import { driver } from "../storage/disks.ts";
+import type { BackupOptions } from "./backups.ts";
 import { formatGivingWay, freedByPoints, type Intake, makeIntake } from "./intake.ts";
 
 async function nameIn(cluster: Cluster, storage: string): Promise<string | undefined> {
   return datasetIn((await cluster.config()).storages, `${storage}:backup`);
 }
 
+/** The options with which `readBackups` counts the room as a failover does. */
+export function withoutRestorePoints(cluster: Cluster): Pick<BackupOptions, "choose" | "gainOf"> {
+  return {
+    choose: (...args) => chooseWithoutPoints(cluster, ...args),
+    gainOf: (...args) => gainOf(cluster, ...args),
+  };
+}
+
 /** What a storage gains if its pool gives up the restore points. One that cannot be measured gains nothing. */
-export async function gainOf(cluster: Cluster, node: string, storage: string): Promise<number> {
+async function gainOf(cluster: Cluster, node: string, storage: string): Promise<number> {
   const dataset = await nameIn(cluster, storage);
   return dataset === undefined ? 0 : freedByPoints(cluster, node, dataset).catch(() => 0);
 }

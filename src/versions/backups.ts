@@ -137,6 +137,10 @@ export interface BackupOptions extends TargetOptions {
     spaces: readonly Space[] | string,
     among: (some: readonly Space[] | string) => RestoreTarget,
   ) => Promise<RestoreTarget>;
+  /** What a storage gains if restore points give way. It is asked once for each storage that lacks room for all restores. */
+  readonly gainOf?: (node: string, storage: string) => Promise<number>;
+  /** What the restores of the guests that are not passed need, at most. */
+  readonly otherBytes?: number;
 }
 
 /** Reading a backup's configuration starts a large Perl program, so only this many are tried for a guest. */
@@ -218,9 +222,35 @@ export async function chooseBackups(
       if (first) newest.set(guest.id, first);
       older.set(guest.id, rest);
     });
-    return [node, { newest, older, skipped, unreadable }];
+    return [node, await withGains(node, { newest, older, skipped, unreadable }, options)];
   });
   return new Map(await Promise.all(chosen));
+}
+
+/** The placement adds up the restores, and cannot measure a pool itself. */
+async function withGains(
+  node: string,
+  found: Required<NodeBackups>,
+  { gainOf, otherBytes = 0 }: BackupOptions,
+): Promise<NodeBackups> {
+  const all = [...found.newest.values(), ...found.older.values()].flat();
+  const targets = all.flatMap(({ target }) => ("why" in target ? [] : target));
+  const gains = new Map<string, number>();
+  for (const [id, same] of Map.groupBy(targets, ({ storageId }) => storageId)) {
+    const bytes = same.reduce((sum, { needBytes }) => sum + needBytes, otherBytes);
+    if (gainOf && same.some(({ freeBytes }) => bytes > freeBytes)) gains.set(id, await gainOf(node, id));
+  }
+  const withGain = (backup: Backup): Backup => {
+    const { target } = backup;
+    if ("why" in target) return backup;
+    const gainBytes = gains.get(target.storageId);
+    return gainBytes ? { ...backup, target: { ...target, gainBytes } } : backup;
+  };
+  return {
+    ...found,
+    newest: new Map([...found.newest].map(([id, backup]) => [id, withGain(backup)])),
+    older: new Map([...found.older].map(([id, backups]) => [id, backups.map(withGain)])),
+  };
 }
 
 /** Sorts a guest's backups on one node. In tailmox's storage, one that has arrived later is newer, whatever its time. */

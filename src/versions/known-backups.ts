@@ -7,6 +7,7 @@
 import type { ClusterFacts } from "../cluster/guests/cluster-facts.ts";
 import type { Reader } from "../host/host.ts";
 import type { Section } from "../pve/files/section-file.ts";
+import { roomOf } from "../pve/guests/backup-target.ts";
 import { type Backup, holdsBackups, type NodeBackups } from "../pve/guests/backups.ts";
 import { type GuestConfig, volumeRole } from "../pve/guests/config.ts";
 import type { GuestSetup } from "../pve/guests/guest.ts";
@@ -21,7 +22,7 @@ export async function readListing(
   host: Reader,
   { storages, homes, listings }: ClusterFacts,
   dependent: readonly GuestSetup[],
-  options: Pick<BackupOptions, "choose">,
+  options: Pick<BackupOptions, "choose" | "gainOf" | "otherBytes">,
 ): Promise<Omit<BackupListing, "id" | "occasion">> {
   const listed = await listOnNodes([host], storages);
   const before = listings.find(({ id }) => id === host.name)?.archives ?? [];
@@ -54,7 +55,10 @@ const isRecorded = (key: string) =>
 
 function restorableArchive(guest: string, { volid, timeMs, bytes, config, target }: Backup): ListedArchive {
   const settings = Object.fromEntries([...config.settings].filter(([key]) => isRecorded(key)));
-  const where = "why" in target ? { storage: "", obstacle: target } : { storage: target.storageId };
+  const where =
+    "why" in target
+      ? { storage: "", obstacle: target }
+      : { storage: target.storageId, needBytes: target.needBytes, roomBytes: roomOf(target) };
   return { guest, volid, timeMs, bytes, restore: { settings, ...where } };
 }
 
@@ -79,7 +83,8 @@ export function knownBackups(
     const usable = archives.flatMap(({ guest: id, volid, timeMs, bytes, restore }) => {
       const [guest, storage] = [byId.get(id), storageOf(offered, volid)];
       if (!guest || !storage || !restore || !isSameGuest(guest, configOf(restore))) return [];
-      const target = restore.obstacle ?? { storageId: restore.storage, needBytes: 0, freeBytes: 0 };
+      const { needBytes = 0, roomBytes: freeBytes = 0 } = restore;
+      const target = restore.obstacle ?? { storageId: restore.storage, needBytes, freeBytes };
       const isPbs = storage.type === "pbs";
       return { id, backup: { volid, storage, timeMs, bytes, isPbs, config: configOf(restore), target } };
     });

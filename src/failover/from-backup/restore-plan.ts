@@ -7,9 +7,9 @@ import type { CardReach } from "../../cluster/guests/reach.ts";
 import { longTime, size } from "../../format.ts";
 import { clock } from "../../host/clock.ts";
 import type { Reader } from "../../host/host.ts";
-import type { Left, Placed } from "../../placement/assess.ts";
+import type { Placed } from "../../placement/assess.ts";
 import type { Adjustment } from "../../placement/assessment.ts";
-import { savedDisks, type TargetOptions, tooLittleSpace } from "../../pve/guests/backup-target.ts";
+import { roomOf, savedDisks } from "../../pve/guests/backup-target.ts";
 import { type Backup, backedUpDisks, type NodeBackups } from "../../pve/guests/backups.ts";
 import {
   disksOf,
@@ -22,7 +22,7 @@ import {
 import type { GuestSetup } from "../../pve/guests/guest.ts";
 import { listVolumes } from "../../pve/guests/storage.ts";
 import { RESTORES_STATE, type RestoreTiming } from "../../state/records/restores.ts";
-import { backupRoomNotes, chooseWithoutPoints, gainOf } from "../../versions/backup-room.ts";
+import { backupRoomNotes, withoutRestorePoints } from "../../versions/backup-room.ts";
 import { type BackupOptions, readBackups } from "../../versions/backups.ts";
 
 /** A guest that starts on `node` from a backup. */
@@ -41,8 +41,7 @@ export interface Restore extends Omit<Wanted, "adjustments" | "cards"> {
   readonly isLive: boolean;
   /** The last restore of this guest from that storage to that node. */
   readonly timing: RestoreTiming | undefined;
-  /** What restore points free for it if it does not fit otherwise, and what the plan says about those that give way. */
-  readonly gain?: number;
+  /** What the plan says about the restore points that give way to it. */
   readonly givingWay?: readonly string[];
 }
 
@@ -56,7 +55,7 @@ export async function readRestorable(
   if (guests.length === 0) return new Map();
   const found = await readBackups(nodes, (await cluster.config()).storages, guests, {
     ...options,
-    choose: (...args) => chooseWithoutPoints(cluster, ...args),
+    ...withoutRestorePoints(cluster),
   });
   const records = (await cluster.state(RESTORES_STATE).read())?.restores ?? [];
   for (const { guest, node, backup: volid, storage, isTest } of records) {
@@ -69,37 +68,24 @@ export async function readRestorable(
   return found;
 }
 
-/**
- * Counts the space over all guests, in their order. A test does so too although it deletes each clone, because it must not
- * pass where the failover would fail.
- */
+/** `placeGuests` has decided that these guests fit together. */
 export async function planRestores(
   cluster: Cluster,
   placed: readonly Placed[],
-  { mayNotFit }: TargetOptions,
   isTest: boolean,
-): Promise<{ readonly restores: Restore[]; readonly left: Left[] }> {
+): Promise<Restore[]> {
   const wanted = placed.flatMap(({ guest, node, source, adjustments, cards }) =>
-    source.kind === "backup" ? { guest, node, backup: source.backup, adjustments, cards } : [],
+    source.kind === "backup" && "storageId" in source.backup.target
+      ? { guest, node, backup: source.backup, target: source.backup.target, adjustments, cards }
+      : [],
   );
   const timings = wanted.length > 0 ? (await cluster.state(RESTORES_STATE).read())?.timings : [];
   const taken = new Map<string, number>();
   const restores: Restore[] = [];
-  const left: Left[] = [];
   for (const one of wanted) {
     const { guest, node, backup } = one;
-    if ("why" in backup.target) {
-      left.push({ guest, why: backup.target.why });
-      continue;
-    }
-    const { storageId, needBytes, freeBytes } = backup.target;
+    const { storageId, needBytes } = one.target;
     const takenBytes = taken.get(`${node} ${storageId}`) ?? 0;
-    const gain = needBytes > freeBytes - takenBytes ? await gainOf(cluster, node, storageId) : 0;
-    const roomBytes = freeBytes + gain - takenBytes;
-    if (needBytes > roomBytes && !mayNotFit) {
-      left.push({ guest, why: tooLittleSpace(needBytes, roomBytes, storageId, node) });
-      continue;
-    }
     taken.set(`${node} ${storageId}`, takenBytes + needBytes);
     const host = await cluster.node(node);
     const disks = await disksToRestore(host, one);
@@ -108,9 +94,9 @@ export async function planRestores(
     );
     const isLive = canRestoreLive(one, disks) && !(await hasCloudInitDrive(host, one, storageId));
     const givingWay = isTest ? [] : await backupRoomNotes(cluster, node, storageId, takenBytes + needBytes);
-    restores.push({ guest, node, backup, storageId, disks, isLive, timing, gain, givingWay });
+    restores.push({ guest, node, backup, storageId, disks, isLive, timing, givingWay });
   }
-  return { restores, left };
+  return restores;
 }
 
 /**
@@ -173,11 +159,11 @@ export function formatBackup({ backup }: Restore): string {
 
 /** What the user must know about a restore before agreeing. */
 export function restoreRemarks(restore: Restore): string[] {
-  const { guest, node, backup, storageId, disks, isLive, gain = 0, givingWay = [] } = restore;
+  const { guest, node, backup, storageId, disks, isLive, givingWay = [] } = restore;
   const changed = differingKeys(guest.settings, backup.config.settings);
   const snapshots = snapshotNames(guest);
   const shared = guest.disks.filter(({ isShared }) => isShared);
-  const mayNotFit = "needBytes" in backup.target && backup.target.needBytes > backup.target.freeBytes + gain;
+  const mayNotFit = "needBytes" in backup.target && backup.target.needBytes > roomOf(backup.target);
   return [
     `the restore takes ${formatExpectedTime(restore)}`,
     ...givingWay,

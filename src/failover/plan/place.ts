@@ -161,24 +161,17 @@ export async function planStarts(
   const originals = survey.supposed ? [] : await readOriginals(cluster, survey.facts, remaining, guests);
   const allowed = placeAllowed(survey, guests, allowances, fixed, { backups, originals });
   const { placed, left } = survey.supposed ? allowed : holdForServers(survey, backups, allowed);
-  const { restores, left: tooLarge } = await planRestores(
-    cluster,
-    placed,
-    target,
-    survey.supposed !== undefined,
-  );
-  const planned = (await withBackupGaps(cluster, remaining, survey.facts, placed))
-    .filter((one) => !tooLarge.some(({ guest }) => guest === one.guest))
-    .map((one) => {
-      const restore = restores.find(({ guest }) => guest === one.guest);
-      return restore ? { ...one, restore, remarks: [...restoreRemarks(restore), ...one.remarks] } : one;
-    });
+  const restores = await planRestores(cluster, placed, survey.supposed !== undefined);
+  const planned = (await withBackupGaps(cluster, remaining, survey.facts, placed)).map((one) => {
+    const restore = restores.find(({ guest }) => guest === one.guest);
+    return restore ? { ...one, restore, remarks: [...restoreRemarks(restore), ...one.remarks] } : one;
+  });
   const { from } = allowances;
   const chosen =
     from === undefined ? { placed: planned, left: [] } : await withPoints(cluster, planned, from);
   // A test has clones of its own.
   const final = survey.supposed ? { ...chosen, left: [] } : await withClones(cluster, chosen.placed);
-  return { placed: final.placed, left: [...left, ...tooLarge, ...chosen.left, ...final.left, ...blocked] };
+  return { placed: final.placed, left: [...left, ...chosen.left, ...final.left, ...blocked] };
 }
 
 function placeAllowed(
@@ -191,6 +184,7 @@ function placeAllowed(
   const { acceptRisks, yes, changeHardware = false, bridgeMap = new Map(), avoided } = allowances;
   const options = {
     overcommit: acceptRisks.includes("memory"),
+    mayNotFit: acceptRisks.includes("disk-space"),
     changeHardware,
     bridgeMap,
     avoided,
@@ -226,7 +220,7 @@ function place(
       if (assessment.obstacles.length > 0) left.push({ guest, why: "", assessment });
       else {
         placed.push({ ...assessment, guest });
-        node = withGuest(node, guest);
+        node = withGuest(node, guest, assessment.source);
       }
     }
     return node;
@@ -339,6 +333,7 @@ export function dataRisks(placed: readonly Placed[], { acceptRisks }: Allowances
 
 const OVERRIDES: Readonly<Record<NonNullable<Obstacle["override"]>, string>> = {
   overcommit: "to start it anyway, add --accept-risk memory",
+  mayNotFit: "to restore it anyway, add --accept-risk disk-space",
   changeHardware: "to start it with what the node has, add --change-hardware",
   bridgeMap: "to use another bridge, add --map-bridge OLD=NEW; to leave the card out, add --change-hardware",
 };

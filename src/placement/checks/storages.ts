@@ -9,7 +9,9 @@ import {
   type Machine,
   serverSetting,
 } from "../../cluster/storages/locate.ts";
+import { size } from "../../format.ts";
 import type { Section } from "../../pve/files/section-file.ts";
+import { type RestoreTarget, roomOf } from "../../pve/guests/backup-target.ts";
 import type { Backup } from "../../pve/guests/backups.ts";
 import { isRecoveredByHa } from "../../pve/ha/rules.ts";
 import { fateOf } from "../storage-fate.ts";
@@ -87,6 +89,7 @@ export function survivingBackup(context: Context): Backup | string | undefined {
 export function checkRestoreTarget(context: Context, key: string, { target }: Backup): void {
   const { cluster, node } = context;
   if ("why" in target) context.block({ key, ...target });
+  else checkRoomLeft(context, key, target);
   const storage = cluster.storages.find(({ id }) => "storageId" in target && id === target.storageId);
   const lost = whyStorageIsLost(context, storage);
   if (lost)
@@ -95,6 +98,28 @@ export function checkRestoreTarget(context: Context, key: string, { target }: Ba
       why: `no storage of ${node.name} itself has room for its disks, and ${lost}`,
       fix: `free space on ${node.name}, or add a storage to it`,
     });
+}
+
+/**
+ * `chooseTarget` has found room for the guest by itself, but the guests that were placed before it take theirs first. That
+ * also holds for a test, which deletes each clone, because it must not pass where the failover would fail.
+ */
+function checkRoomLeft(
+  context: Context,
+  key: string,
+  target: Extract<RestoreTarget, { storageId: string }>,
+): void {
+  const { node, options } = context;
+  const { storageId, needBytes } = target;
+  const takenBytes = node.restoredBytes?.get(storageId) ?? 0;
+  const leftBytes = Math.max(0, roomOf(target) - takenBytes);
+  if (takenBytes === 0 || needBytes <= leftBytes || options.mayNotFit) return;
+  context.block({
+    key,
+    why: `its disks take up to ${size(needBytes)}, but the guests that are restored before it leave only ${size(leftBytes)} on ${storageId} of ${node.name}`,
+    fix: `free space on ${storageId} of ${node.name}, or enlarge it`,
+    override: "mayNotFit",
+  });
 }
 
 /**

@@ -21,8 +21,14 @@ export interface TargetOptions {
 }
 
 export type RestoreTarget =
-  /** `needBytes` is the full size of the disks. */
-  | { readonly storageId: string; readonly needBytes: number; readonly freeBytes: number }
+  | {
+      readonly storageId: string;
+      /** The full size of the disks. */
+      readonly needBytes: number;
+      readonly freeBytes: number;
+      /** What restore points would free. It is measured only if the node's restores do not all fit without that. */
+      readonly gainBytes?: number;
+    }
   | { readonly why: string; readonly fix: string };
 
 const spaceJson = z.object({
@@ -100,7 +106,12 @@ export function hasSizelessDisk(config: GuestConfig): boolean {
   );
 }
 
-export function tooLittleSpace(
+/** What the storage offers to all restores together. */
+export function roomOf({ freeBytes, gainBytes = 0 }: Extract<RestoreTarget, { storageId: string }>): number {
+  return freeBytes + gainBytes;
+}
+
+function tooLittleSpace(
   needBytes: number,
   freeBytes: number,
   storageId: string,

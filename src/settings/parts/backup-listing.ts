@@ -10,9 +10,9 @@ import { holdsBackups } from "../../pve/guests/backups.ts";
 import { readSetups } from "../../pve/guests/guest.ts";
 import { isAvailableOn, isShared, storageOf } from "../../pve/guests/storage.ts";
 import { jobsOf } from "../../pve/replication/jobs.ts";
-import { BACKUP_LISTINGS_STATE } from "../../state/records/backup-listings.ts";
+import { BACKUP_LISTINGS_STATE, type ListedArchive } from "../../state/records/backup-listings.ts";
 import { isTestVmid } from "../../state/records/scheduled-tests.ts";
-import { chooseWithoutPoints } from "../../versions/backup-room.ts";
+import { withoutRestorePoints } from "../../versions/backup-room.ts";
 import { readListing } from "../../versions/known-backups.ts";
 
 const DAY_MS = 86_400_000;
@@ -43,24 +43,40 @@ export async function planListing(cluster: Cluster, host: Reader, node: string, 
   const isKept = (guest: string) => before !== undefined && guest !== only;
   return async () => {
     const ids = dependent.filter((id) => !isKept(id));
+    const others = before?.archives.filter(({ guest }) => isKept(guest)) ?? [];
     const found = await readListing(host, facts, await readSetups(config, ids), {
-      choose: (...args) => chooseWithoutPoints(cluster, ...args),
+      ...withoutRestorePoints(cluster),
+      otherBytes: others.reduce((sum, { restore }) => sum + (restore?.needBytes ?? 0), 0),
     });
     await cluster.state(BACKUP_LISTINGS_STATE).update({ what: titleOf(node), undo: "nothing" }, (current) => {
-      const others = (current?.listings ?? []).filter(({ id }) => id !== node && config.members.has(id));
+      const ofOtherNodes = (current?.listings ?? []).filter(
+        ({ id }) => id !== node && config.members.has(id),
+      );
       const kept = before && (current?.listings.find(({ id }) => id === node) ?? before);
       const own = kept
         ? {
             ...kept,
-            archives: [...kept.archives.filter((one) => one.restore && isKept(one.guest)), ...found.archives],
+            archives: [
+              ...kept.archives
+                .filter((one) => one.restore && isKept(one.guest))
+                .map((one) => withRoomOf(found.archives, one)),
+              ...found.archives,
+            ],
             skipped: [...kept.skipped.filter((one) => isKept(one.guest)), ...found.skipped],
             unreadable: found.unreadable,
           }
         : { id: node, occasion, ...found };
-      const listings = [...others, own];
+      const listings = [...ofOtherNodes, own];
       return { listings: listings.sort((a, b) => a.id.localeCompare(b.id)) };
     });
   };
+}
+
+/** The restores onto a storage share its room, so the latest measurement holds for an archive that was listed earlier. */
+function withRoomOf(latest: readonly ListedArchive[], archive: ListedArchive): ListedArchive {
+  const { restore } = archive;
+  const roomBytes = latest.find((one) => one.restore?.storage === restore?.storage)?.restore?.roomBytes;
+  return restore && roomBytes !== undefined ? { ...archive, restore: { ...restore, roomBytes } } : archive;
 }
 
 /** The guests of other nodes for which this node may be the only place to start, because no replica would be left. */

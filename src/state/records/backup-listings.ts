@@ -24,6 +24,9 @@ const archiveJson = z.object({
       settings: z.record(z.string(), line),
       /** It is the storage onto which the node would restore it, unless there is an `obstacle`. */
       storage: line,
+      /** The full size of its disks, and what that storage offers to all restores together. */
+      needBytes: z.number().optional(),
+      roomBytes: z.number().optional(),
       obstacle: z.object({ why: line, fix: line }).optional(),
     })
     .optional(),
