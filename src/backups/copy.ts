@@ -16,8 +16,8 @@ import { type Archive, type Label, listArchives } from "../storage-tools/rsync/a
 import { assertIntact, copyArchive, discardCopy, isBasisFor } from "../storage-tools/rsync/rsync.ts";
 import { claimRoom, readRoom } from "./claim-space.ts";
 import { adoptArchives, isOfGuest, labelAsNewest, readMarks, stayOf } from "./labels.ts";
-import { isAtHome, updateCopy } from "./promises.ts";
-import { deleteArchive, surplusAmong } from "./retention.ts";
+import { isAtHome, readCopies, updateCopy } from "./promises.ts";
+import { deleteArchive, deleteCrowding, surplusAmong } from "./retention.ts";
 import type { Waiting } from "./waiting.ts";
 
 /** Returns false if `mustStop` has ended it. Throws E_COPY_ROOM, E_COPY_FAILED or E_MEMBER_UNREACHED. */
@@ -59,6 +59,8 @@ export async function sendArchive(
   }
   for (const old of surplusAmong(there).filter((one) => isOfGuest(one, guest) && one.name !== archive.name))
     await deleteArchive(to, old, "a newer backup of the guest has arrived");
+  const received = (await readCopies(cluster)).filter((one) => one.to === to.name || one.guest === guest.id);
+  await deleteCrowding(cluster, to, received);
   const { name, bytes, serial } = archive;
   const last = { archive: name, bytes, sentBytes, atMs: clock.now(), serial };
   await updateCopy(cluster, copy, (stored) => ({

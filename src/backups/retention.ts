@@ -5,7 +5,7 @@
 
 import type { Cluster } from "../cluster/cluster.ts";
 import { obstacleOf } from "../errors.ts";
-import type { Host } from "../host/host.ts";
+import type { Host, Reader } from "../host/host.ts";
 import { routinely } from "../host/unattended.ts";
 import type { PartStep } from "../parts/part.ts";
 import { PROXMOX_MS } from "../pve/ask.ts";
@@ -65,20 +65,31 @@ export async function upkeepSteps(cluster: Cluster, received: readonly BackupCop
     const vmids = (await cluster.here.list(ARCHIVES_PATH)).flatMap(
       (name) => parseArchiveName(name)?.guest ?? [],
     );
-    if (new Set(vmids).size < vmids.length) crowding = await findCrowding(cluster, received);
+    if (new Set(vmids).size < vmids.length) crowding = await findCrowding(cluster, cluster.here, await cluster.ownName(), received);
   });
   return crowding.map((archive) => ({
     title: `delete the older backup ${archive.name}`,
-    do: (here) => deleteArchive(here, archive, "the guest has a newer backup here, and room is short"),
+    do: (here) => deleteArchive(here, archive, CROWDED),
   }));
 }
 
-async function findCrowding(cluster: Cluster, received: readonly BackupCopy[]): Promise<Archive[]> {
-  const { here } = cluster;
-  const older = olderAmong(await listArchives(here, ARCHIVES_PATH));
+const CROWDED = "the guest has a newer backup here, and room is short";
+
+/**
+ * Does the upkeep on a node that has just got a copy. The archive that the copy replaces has become history, and a failover
+ * before the next run of that node's timer would lack its room. If this fails, the timer makes up for it.
+ */
+export async function deleteCrowding(cluster: Cluster, to: Host, received: readonly BackupCopy[]): Promise<void> {
+  await obstacleOf(async () => {
+    for (const archive of await findCrowding(cluster, to, to.name, received)) await deleteArchive(to, archive, CROWDED);
+  });
+}
+
+async function findCrowding(cluster: Cluster, host: Reader, node: string, received: readonly BackupCopy[]): Promise<Archive[]> {
+  const older = olderAmong(await listArchives(host, ARCHIVES_PATH));
   if (older.length === 0) return [];
-  const [config, node] = await Promise.all([cluster.config(), cluster.ownName()]);
-  const { space, pool } = await readArchiveRoom(here, config.storages, COPIES_PATH);
+  const config = await cluster.config();
+  const { space, pool } = await readArchiveRoom(host, config.storages, COPIES_PATH);
   const hasGuestsOnRoot = config.storages.some(
     (one) =>
       setting(one, "path") === "/var/lib/vz" &&

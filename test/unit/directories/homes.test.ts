@@ -86,8 +86,6 @@ test.each(HOME_NAMES)(
       const owner = new Owner(sim);
       await passNight(sim);
       await passNight(sim);
-      // The timer deletes the older archives for which a failover needs the room.
-      await owner.settle();
       const [status, list] = [await owner.type("status"), await owner.type("replicate")];
       const checks = guests.map((guest) => [guest.id, rememberData(owner, guest)] as const);
 
