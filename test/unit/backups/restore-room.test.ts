@@ -4,6 +4,7 @@ import { expect, test } from "bun:test";
 import { type Simulator, simulate } from "../../sim/simulator.ts";
 import { Owner } from "../directories/owner.ts";
 import { failover } from "../failover/on-simulator.ts";
+import { dashboardOn } from "../health/figures/stories.ts";
 import { passNight } from "../setup/home-story.ts";
 import { container, copiesOn, LOCAL, loadPair, PAIR, setUpBackups, thinOn } from "./pair.ts";
 
@@ -26,6 +27,10 @@ test("the reports name the guest that a failover leaves off because the restores
     const status = await owner.type("status");
     expect(status).toContain("1 of 2");
     for (const command of ["status", "replicate", "doctor"]) expect(await owner.type(command)).toContain(why);
+    const { findings } = (await dashboardOn(sim, "pve2")).view;
+    expect(findings.filter(({ what }) => what.includes(why))).toMatchObject([
+      { id: "guest-cannot-start", level: "danger" },
+    ]);
     expect(await leftByFailover(sim)).toEqual([{ guest: "100", why: expect.stringContaining(why) }]);
   }));
 

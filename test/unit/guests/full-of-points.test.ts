@@ -11,8 +11,10 @@ import {
 import { untilIdle } from "../../sim/days.ts";
 import { addBackupStorage, backUp } from "../../sim/programs/backups.ts";
 import type { Simulator } from "../../sim/simulator.ts";
+import { Owner } from "../directories/owner.ts";
 import { rehearse } from "../failover/backed-up.ts";
 import { failover } from "../failover/on-simulator.ts";
+import { statusOn } from "../health/figures/stories.ts";
 import { dataOf, pointsOf, restoring } from "../restore/with-points.ts";
 import { refusalOf } from "./follow-advice.ts";
 
@@ -64,6 +66,21 @@ for (const storage of ["thin", "zfs"] as const) {
     expect(fillOfPool(sim, "pve2")).toBeLessThan(before - 0.1);
   });
 
+  it("points give way to restores that fit only one at a time, and status counts on that", async (sim) => {
+    addBackupStorage(sim).freeBytes = 0;
+    await new Owner(sim).type("config set served-by.vault parents");
+    for (const id of ["101", "102"]) {
+      await sim.addGuest(id);
+      await withLargeDisk(sim, id, "18G");
+      backUp(sim, id);
+    }
+    await sim.applySettings();
+    expect((await statusOn(sim, "pve2")).text).toContain("3 of 3 guests can start");
+    await sim.crash("pve1");
+    expect((await sim.run("pve2", failover({ acceptRisks: ["alone"] }))).left).toEqual([]);
+    expect(sim.output.join("\n")).toMatch(/To make room, .* on pve2 gives up \d+ restore point/);
+  });
+
   test(`${storage}: no clone starts in a pool in which its writes could stop the guests`, () =>
     livedInPair({ storage, guests: [42e9] }, async (sim) => {
       setPoolSize(sim.node("pve2"), 46e9);
@@ -85,9 +102,9 @@ for (const storage of ["thin", "zfs"] as const) {
   });
 }
 
-/** The disk of guest 101 is almost empty, but larger than the free space. */
-async function withLargeDisk(sim: Simulator): Promise<void> {
+/** The disk of the guest is almost empty, but larger than the free space. */
+async function withLargeDisk(sim: Simulator, id = "101", size = "45G"): Promise<void> {
   const node = sim.node("pve1");
-  const path = node.db.guests.get("101")?.path ?? "";
-  node.write(path, `tags: tailmox-no-replica\n${node.read(path)?.replace("size=1G", "size=45G")}`);
+  const path = node.db.guests.get(id)?.path ?? "";
+  node.write(path, `tags: tailmox-no-replica\n${node.read(path)?.replace("size=1G", `size=${size}`)}`);
 }
