@@ -148,7 +148,9 @@ async function planRemoval(cluster: Cluster, path: string, choices: readonly Ste
   const losses = lost
     .flat()
     .map((node) => `!! ${node} is not online, so the mirror may be all that is left of ${path}.`);
-  return { title: "Plan", steps, losses: [...losses, ...(choices.length > 0 ? [LEFT_OUT] : [])] };
+  // `doctor` gives this command for the clone too, so the owner would otherwise take that for deleted.
+  const rest = saved ? ["The files in that directory stay. To delete them too, run this command again."] : [];
+  return { title: "Plan", steps, losses: [...losses, ...rest, ...(choices.length > 0 ? [LEFT_OUT] : [])] };
 }
 
 async function planRemovalOfClone(cluster: Cluster, path: string, name: string): Promise<Plan> {

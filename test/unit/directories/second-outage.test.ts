@@ -1,6 +1,7 @@
 /** Another node fails before the directories have settled after the first outage. */
 
 import { expect } from "bun:test";
+import { MIRROR_PREFIX } from "../../../src/storage-tools/mirror-names.ts";
 import { DIRECTORY_MAPPINGS } from "../../sim/guest-directories.ts";
 import { HARDWARE } from "../../sim/programs/node-facts.ts";
 import { STORAGES } from "../../sim/storage-config.ts";
@@ -154,7 +155,8 @@ onBoth("a volume, a mount entry and a mapping at home are given back too", async
   expect(seen()).toEqual(before);
 });
 
-onThreeSites("the failback from a third node waits for the disk at home too", async (owner) => {
+/** The guests have failed over to pve2 and then to pve3, and all nodes are back. */
+async function afterTwoOutages(owner: Owner): Promise<void> {
   await owner.withPhotos(["100", "101"], { replicas: ["pve2", "pve3"] });
   await owner.failOver();
   owner.writeIn("101", { "2026/away.jpg": "away" });
@@ -164,10 +166,31 @@ onThreeSites("the failback from a third node waits for the disk at home too", as
   await owner.type("failover pve2 --all", "pve3");
   await owner.sim.boot("pve2");
   await owner.later();
+}
+
+onThreeSites("the failback from a third node waits for the disk at home too", async (owner) => {
+  await afterTwoOutages(owner);
   const mountAgain = unmountDisk(owner);
   expect(await owner.type("failback")).toContain("nothing is mounted on /mnt/disk on pve1");
   expect([owner.sim.runningOn("100"), owner.files()]).toEqual([["pve3"], {}]);
   mountAgain();
   await owner.type("failback");
   expect([owner.sim.runningOn("100"), owner.files()]).toEqual([["pve1"], AWAY]);
+});
+
+onThreeSites("the advice of doctor deletes the clones that two failovers have left", async (owner) => {
+  await afterTwoOutages(owner);
+  await owner.type("failback");
+  await owner.later();
+  const adviceIn = (text: string) =>
+    /replicate --remove \/mnt\/tailmox-directories\/\S+/.exec(text)?.[0] ?? "";
+  const first = adviceIn(await owner.type("doctor --space"));
+  const second = adviceIn(await owner.type("doctor --space", "pve3"));
+  expect(adviceIn(await owner.type(first))).toBe(second);
+  await owner.type(second);
+  expect(await owner.type(first)).toContain("To delete them too, run this command again");
+  expect(owner.versions(PHOTOS, "live-")).toHaveLength(1);
+  expect(await owner.type(first)).not.toContain("again");
+  const onThird = [...owner.sim.node("pve3").volumes.keys()].filter((name) => name.includes(MIRROR_PREFIX));
+  expect([owner.versions(PHOTOS, "live-"), onThird, owner.files()]).toEqual([[], [], AWAY]);
 });
