@@ -65,7 +65,8 @@ export async function upkeepSteps(cluster: Cluster, received: readonly BackupCop
     const vmids = (await cluster.here.list(ARCHIVES_PATH)).flatMap(
       (name) => parseArchiveName(name)?.guest ?? [],
     );
-    if (new Set(vmids).size < vmids.length) crowding = await findCrowding(cluster, cluster.here, await cluster.ownName(), received);
+    if (new Set(vmids).size < vmids.length)
+      crowding = await findCrowding(cluster, cluster.here, await cluster.ownName(), received);
   });
   return crowding.map((archive) => ({
     title: `delete the older backup ${archive.name}`,
@@ -79,13 +80,23 @@ const CROWDED = "the guest has a newer backup here, and room is short";
  * Does the upkeep on a node that has just got a copy. The archive that the copy replaces has become history, and a failover
  * before the next run of that node's timer would lack its room. If this fails, the timer makes up for it.
  */
-export async function deleteCrowding(cluster: Cluster, to: Host, received: readonly BackupCopy[]): Promise<void> {
+export async function deleteCrowding(
+  cluster: Cluster,
+  to: Host,
+  received: readonly BackupCopy[],
+): Promise<void> {
   await obstacleOf(async () => {
-    for (const archive of await findCrowding(cluster, to, to.name, received)) await deleteArchive(to, archive, CROWDED);
+    for (const archive of await findCrowding(cluster, to, to.name, received))
+      await deleteArchive(to, archive, CROWDED);
   });
 }
 
-async function findCrowding(cluster: Cluster, host: Reader, node: string, received: readonly BackupCopy[]): Promise<Archive[]> {
+async function findCrowding(
+  cluster: Cluster,
+  host: Reader,
+  node: string,
+  received: readonly BackupCopy[],
+): Promise<Archive[]> {
   const older = olderAmong(await listArchives(host, ARCHIVES_PATH));
   if (older.length === 0) return [];
   const config = await cluster.config();
