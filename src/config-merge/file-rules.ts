@@ -86,6 +86,27 @@ export function planFiles(
 const FAILOVERS_PATH = FAILOVERS_FILE.slice("/etc/pve/".length);
 
 /**
+ * Puts back the failover records of the guests whose move is being repeated, although their file is among the `done` ones.
+ * The node that has put it back had missed those moves, and has therefore withheld the records. Without them, nothing would
+ * enable the jobs that they have paused.
+ */
+export function planWithheldRecords(
+  { base, lost }: DiscardedChanges,
+  done: ReadonlySet<string>,
+  moving: readonly string[],
+): FileMerge[] {
+  if (!done.has(FAILOVERS_PATH) || moving.length === 0) return [];
+  const [before, after] = [base, lost]
+    .map((files) => files.get(FAILOVERS_PATH))
+    .map((text) => text && withoutRecords(text, (record) => !moving.includes(`${record.get("guest")}`)));
+  const apply = (current: string | undefined) => {
+    const { text, hasConflict, entries } = mergeFile(FAILOVERS_PATH, before, after, current);
+    return { text, ...(hasConflict && { why: describe(entries, after, current) }) };
+  };
+  return [{ path: FAILOVERS_PATH, lost: lost.get(FAILOVERS_PATH), apply }];
+}
+
+/**
  * Leaves out the records that had paused these guests' jobs before the split. If the discarded side's end of such a record
  * were applied without its change to the jobs, nothing would ever enable them again.
  */

@@ -20,7 +20,7 @@ import type { Decision } from "../state/records/decisions.ts";
 import { PUT_BACK_STATE, type Receipt } from "../state/records/put-back.ts";
 import { readConflicts } from "./conflicts.ts";
 import { type Dispute, findDisputes, type Instance, resolveDispute } from "./disputes.ts";
-import { changedPaths, type FileMerge, planFiles } from "./file-rules.ts";
+import { changedPaths, type FileMerge, planFiles, planWithheldRecords } from "./file-rules.ts";
 import { type DiscardedChanges, grantsAccess, guestPaths, type Present } from "./paths.ts";
 
 /** Where a guest that both sides claim continues: where the owner has last wanted it, or where /etc/pve has it now. */
@@ -61,6 +61,10 @@ export async function planMerge(
   const files = conflicts.map(
     ({ path, lost, why }): FileMerge => ({ path, lost, apply: (text) => ({ text, why }) }),
   );
+  const moving = disputes.flatMap(({ lost, current, lostWins }) =>
+    lostWins && current && current.home !== lost.home ? lost.id : [],
+  );
+  files.push(...planWithheldRecords(changes, done, moving));
   if (outstanding.some((path) => !skipped.has(path)))
     files.push(
       ...planFiles(changes, await readPresent(cluster.here, changes, before.texts), skipped, unmoved),
