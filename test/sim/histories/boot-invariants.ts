@@ -103,7 +103,8 @@ export class BootInvariants {
     record.quorateMs = this.sim.clock.monotonic();
     if (this.hasChangedMode && !node.units.has(START_UNIT)) return;
     for (const id of this.ids) {
-      record.off.set(id, undefined);
+      // The node may hear of a move and lose contact again before `watch` first runs.
+      record.off.set(id, isKnownElsewhere(node, id) ? "waits: known to have moved" : undefined);
       if (isKnownElsewhere(node, id)) record.movedSinceMs.set(id, -Infinity);
     }
   }

@@ -82,6 +82,7 @@ export async function setUp(sim: Simulator, history: History): Promise<Setup> {
     identities?.follow();
     for (const id of ids) if (identities?.runsWithOther(id)) invariants.instances.undecided.add(id);
   });
+  if (step) invariants.splits.onLoss.push(({ kept }) => step.followMerge(kept));
   const boots = history.startMode && new BootInvariants(sim, ids, invariants);
   const thin = history.storage && new ThinInvariants(sim, () => invariants.write());
   const space = history.churn && new SpaceInvariants(sim);

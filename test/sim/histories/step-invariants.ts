@@ -8,6 +8,7 @@ import { REPLICAS_STATE } from "../../../src/state/records/replicas.ts";
 import { TEST_UNIT } from "../../../src/state/records/scheduled-tests.ts";
 import { SETTINGS_STATE } from "../../../src/state/records/settings.ts";
 import { parseSettings } from "../../../src/state/settings/settings.ts";
+import type { Database } from "../database.ts";
 import { allJobsOf } from "../programs/replication.ts";
 import { isApplying } from "../programs/settings.ts";
 import { isActive } from "../programs/systemd.ts";
@@ -78,6 +79,20 @@ export class StepInvariants {
       if (gone.length > 0) this.unwanted.add(id);
       this.removedJobs.set(id, [...(this.removedJobs.get(id) ?? []), ...gone]);
     };
+  }
+
+  /** A removal that the merge has ignored does not count again when the guest later returns to the node that it had. */
+  followMerge(kept: Database): void {
+    for (const [id, pairs] of this.removedJobs) {
+      const isIgnored = ({ pair, inSplitOn }: (typeof pairs)[number]) =>
+        inSplitOn !== undefined &&
+        inSplitOn !== kept.guests.get(id)?.node &&
+        pairsOf({ db: kept }, id).includes(pair);
+      this.removedJobs.set(
+        id,
+        pairs.filter((one) => !isIgnored(one)),
+      );
+    }
   }
 
   /** The owner has accepted a plan that creates a job for this guest. */
@@ -210,7 +225,7 @@ export function settingOn({ db }: SimNode, key: string): string | undefined {
 }
 
 /** A job reverses when its guest moves, so its two nodes are sorted. */
-function pairsOf({ db }: SimNode, id: string): string[] {
+function pairsOf({ db }: Pick<SimNode, "db">, id: string): string[] {
   const homes = new Map([[id, db.guests.get(id)?.node ?? ""]]);
   return parseJobs({ jobs: allJobsOf(db, id), homes }).map(({ source, target }) =>
     [source, target].sort().join(),

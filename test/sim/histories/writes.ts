@@ -33,8 +33,21 @@ export class Writes {
       .flatMap((node) => [...node.volumes])
       .filter(([name, { lv }]) => lv && /\/(?:kept|vm)-/.test(name));
     const isNamed = (name: string) => name.includes("/kept-") && plan.includes(basename(name));
-    const staying = new Set(disks.flatMap(([name, { data }]) => (isNamed(name) ? [] : data)));
-    this.giveUp(disks.flatMap(([, { data }]) => data).filter((write) => !staying.has(write)));
+    const staying = new Set(
+      disks.flatMap(([name, volume]) => (isNamed(name) || this.isSpare(name, volume) ? [] : volume.data)),
+    );
+    const named = disks.flatMap(([name, { data }]) => (isNamed(name) ? data : []));
+    this.giveUp(named.filter((write) => !staying.has(write)));
+  }
+
+  /** A disk that a guest has left behind on LVM-thin is deleted if it equals a sync there, which the next sync replaces. */
+  private isSpare(name: string, volume: Volume): boolean {
+    const node = this.sim.nodes.find(({ volumes }) => volumes.get(name) === volume);
+    if (!node || isListed(node.db, node, name)) return false;
+    return [...node.volumes].some(
+      ([other, { data }]) =>
+        other.includes(`/tmx_${basename(name)}_sync-`) && Bun.deepEquals(data, volume.data),
+    );
   }
 
   /** Gives up what was written to a node's volumes of this name since their last sync. */
