@@ -13,7 +13,7 @@ import { scriptFile } from "../real/linux-guests.ts";
 import { bringBack, cutPower, HELPERS, sh, show } from "../real/on-default-hosts.ts";
 import { setUpWithEnter } from "../real/setup-with-enter.ts";
 import { recall, remember, tell } from "../real/story.ts";
-import { busyBoxIn, vmImage } from "../real/writing-guests.ts";
+import { busyBoxIn, COUNT_MIB, vmImage } from "../real/writing-guests.ts";
 
 /** LIBRARY has the whole directory and writes to its database. GALLERY has only the photos in it. */
 const [LIBRARY, GALLERY] = [100, 101];
@@ -34,7 +34,9 @@ const INIT = `trap exit PWR 37
 if [ -d /library/db ]; then while :; do echo '${WRITE}'; usleep 100000; done | ${SQL} & fi
 while :; do sleep 1; done`;
 
-const SCANNER_INIT = `mkdir /scans; mount -t virtiofs scans /scans && echo boot >>/scans/boots; sync
+/** A test failover waits until the VM writes to its disk. */
+const SCANNER_INIT = `echo boot | dd of=/dev/vda seek=$((${COUNT_MIB} * 2048)) conv=sync,fsync status=none
+mkdir /scans; mount -t virtiofs scans /scans && echo boot >>/scans/boots; sync
 while :; do sleep 1000; done`;
 
 const CONTAINER =
