@@ -16,12 +16,20 @@ const NO_PLACE_PAUSE_MS = 24 * 3_600_000;
 /** The mirror that has the files of this one too, or is getting them. */
 export function outerOf(mirror: Wanted, all: readonly Wanted[]): Wanted | undefined {
   // A directory that has a mirror of its own keeps that up to date for as long as the outer one is not.
-  const serves = ({ pool, last, obstacle }: Wanted) =>
-    pool !== undefined &&
-    // The files of the inner directory have gone too, so a new mirror of it would start its guests without them.
-    (obstacle === undefined || hasLostFiles(obstacle)) &&
-    (last !== undefined || mirror.pool === undefined);
+  const serves = (outer: Wanted) => {
+    const { pool, last, obstacle } = outer;
+    const isNew = mirror.pool === undefined;
+    if (pool === undefined || (last === undefined && !isNew)) return false;
+    // If the outer one has lost its files, a new mirror of the inner one would start its guests without them.
+    return obstacle === undefined || hasLostFiles(obstacle) || (isNew && hasFailedOnce(outer));
+  };
   return all.find((one) => contains(one, mirror) && serves(one));
+}
+
+/** The next pass may well succeed, so this is no reason to send and store the inner directories a second time. */
+function hasFailedOnce({ obstacle, last, triedMs = 0 }: Wanted): boolean {
+  const mayPass = obstacle?.code === "busy" || obstacle?.code === "failed";
+  return mayPass && last !== undefined && obstacle.sinceMs >= triedMs;
 }
 
 export function dueAmong(all: readonly Wanted[], settings: Settings, nowMs: number): Wanted[] {

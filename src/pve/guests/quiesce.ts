@@ -1,6 +1,7 @@
 import { dirname } from "node:path/posix";
 import { obstacleOf } from "../../errors.ts";
 import { bytesOf } from "../../host/bytes.ts";
+import { clock } from "../../host/clock.ts";
 import type { Argv, Host, Reader } from "../../host/host.ts";
 import { FIND_FUSE_SERVER } from "../../host/programs.ts";
 import { waitFor } from "../../host/run.ts";
@@ -66,6 +67,25 @@ export async function holdStill<T>(
   limitMs: number,
   work: () => Promise<T>,
 ): Promise<T> {
+  // The same timer starts restore points, which lock a guest for seconds. The other guests must not stand still meanwhile.
+  for (let attempt = 1; ; attempt++) {
+    const done = await holdOnce(node, guests, limitMs, async (isRefused) =>
+      isRefused && attempt < HOLD_ATTEMPTS ? undefined : { result: await work() },
+    );
+    if (done) return done.result;
+    await clock.sleep(5_000 * attempt);
+  }
+}
+
+const HOLD_ATTEMPTS = 5;
+
+/** `work` is told whether a guest could not be held, because it was busy or had just changed. */
+async function holdOnce<T>(
+  node: Host,
+  guests: readonly GuestSetup[],
+  limitMs: number,
+  work: (isRefused: boolean) => Promise<T>,
+): Promise<T> {
   const markerOf = ({ id }: GuestSetup) => `${dirname(SCRIPT)}/still-${id}`;
   const release = () =>
     node.change({ what: "let the guests continue", undo: "nothing", isDetail: true }, async (writer) => {
@@ -73,22 +93,24 @@ export async function holdStill<T>(
     });
   const seconds = Math.ceil(limitMs / 1000);
   const holds: Promise<unknown>[] = [];
+  let isRefused = false;
   const hold = async (guest: GuestSetup) => {
     const text = (await node.text(configPath(guest, node.name))) ?? "";
     const command: Argv = ["sh", "-c", HOLD_STILL, "tailmox", markerOf(guest), String(seconds)];
     // With two disks and no agent, the script makes the whole guest stand still.
     const request = { disks: 2, attached: 2, agent: false, seconds: seconds + 5, command };
     let hasEnded = false;
-    const held = obstacleOf(() =>
-      quiesce(node, { ...guest, text }, request, { doing: "pause", holder: "a copy of its directories" }),
-    );
+    const held = obstacleOf(async () => {
+      const purpose = { doing: "pause", holder: "a copy of its directories" };
+      if ((await quiesce(node, { ...guest, text }, request, purpose)) !== "done") isRefused = true;
+    });
     holds.push(held.finally(() => (hasEnded = true)));
     await waitFor(30_000, 20, async () => hasEnded || (await node.text(markerOf(guest))) !== undefined);
   };
   await release();
   try {
     await Promise.all(guests.map(hold));
-    return await work();
+    return await work(isRefused);
   } finally {
     await release();
     await Promise.all(holds);

@@ -5,6 +5,7 @@ import { MIRRORS_STATE, MIRRORS_UNIT } from "../../../src/state/records/mirrors.
 import { fillOfPool, setPoolSize } from "../../sim/churn.ts";
 import { TORN } from "../../sim/programs/directory-copies.ts";
 import { pausedGuests } from "../../sim/programs/guests.ts";
+import { quiesceUnits } from "../../sim/programs/quiesce.ts";
 import { stopUnit } from "../../sim/programs/systemd.ts";
 import { limitUplinks } from "../../sim/uplink.ts";
 import { ALBUM, manyFiles, onBoth, onThin, PHOTO_BYTES, PHOTOS } from "./owner.ts";
@@ -57,6 +58,34 @@ onBoth("a database that two guests keep writing arrives as it was at one instant
   expect(files["db/main.db"]).toStartWith("commit");
   expect(files["db/main.db-wal"]).toBe(files["db/main.db"]);
   expect([...owner.home.remember(pausedGuests)]).toEqual([]);
+});
+
+onThin("a pass waits for the restore point that has locked the writing guest", async (owner) => {
+  await owner.withPhotos(["100", "101"]);
+  const [writer, units] = [owner.keepWriting("100"), owner.home.remember(quiesceUnits)];
+  units.set("tailmox-snapshot-100", "tailmox is taking the restore point auto-20260105-0100");
+  owner.sim.log.length = 0;
+  const pass = owner.later();
+  while (owner.sim.logged(/still-100|pause guest 100/).length === 0) await owner.sim.wait(1_000);
+  await owner.sim.wait(2_000);
+  expect([...owner.home.remember(pausedGuests)]).toEqual([]);
+  units.delete("tailmox-snapshot-100");
+  await pass;
+  writer.stop();
+
+  expect(owner.versions().at(-1)?.name).toMatch(/^v2-[\d-]+$/);
+});
+
+onThin("an inner directory gets a mirror of its own only after a second torn pass", async (owner) => {
+  const inner = `${PHOTOS}/2025`;
+  await owner.withPhotos();
+  await owner.addContainer("101", inner);
+  const writer = owner.keepWriting();
+  await owner.later();
+  expect([owner.record()?.obstacle?.code, owner.mirrored(inner)]).toEqual(["busy", undefined]);
+  await owner.later();
+  writer.stop();
+  expect(owner.mirrored(inner)).toEqual(owner.files(inner));
 });
 
 onBoth(
