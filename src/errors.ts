@@ -40,7 +40,7 @@ export function internalError(what: string, likely = "this is a bug in tailmox")
 }
 
 /** Exit status 4 promises that nothing was changed. Once something has been, such an error gets `code` instead. */
-export function afterChanges(error: unknown, code: ErrorCode): unknown {
+export function afterChanges<Thrown>(error: Thrown, code: ErrorCode): Thrown | UserError {
   if (!(error instanceof UserError) || error.exitCode !== 4) return error;
   const { likely, fix, others } = error;
   return new UserError(code, error.message, { likely, fix, others, cause: error });

@@ -29,6 +29,8 @@ import {
 import { BOOT_MS, type TestOptions, testFailovers } from "../failover/test-failover/test-failover.ts";
 import { forgetAdjustments } from "../failover/unreplicated/forget.ts";
 import {
+  ALL_SAVED,
+  deleteAllSavedData,
   deleteSavedData,
   type SavedDataOptions,
   showSavedData,
@@ -98,7 +100,10 @@ const failoverFlags = {
     "mount and list the saved unreplicated changes of a guest (ID is the guest, or a name from the list)",
     z.string().min(1).optional(),
   ],
-  delete: ["--delete", "with --unreplicated: delete the changes permanently"],
+  delete: [
+    "--delete",
+    "with --unreplicated: delete the changes permanently. The ID all means all saved data",
+  ],
   withSnapshots: withSnapshotsFlag,
   keepSettings: [
     "--keep-settings <VMID>",
@@ -149,7 +154,9 @@ Examples:
   tailmox failover pve1 --map-bridge vmbr1=vmbr0
   tailmox failover --unreplicated 104
   tailmox failover --unreplicated 104 --delete
-      permanently deletes the saved changes of guest 104`,
+      permanently deletes the saved changes of guest 104
+  tailmox failover --unreplicated all --delete
+      permanently deletes all saved data, also of restores and deleted guests`,
   async run(flags, args) {
     assertUsage(flags, args);
     assertRoot();
@@ -256,6 +263,8 @@ async function act(
   if (flags.unreplicated !== undefined) {
     const isRecord = (await readFailovers(here)).some((one) => nameOf(one) === flags.unreplicated);
     const id = isRecord ? flags.unreplicated : await resolveGuest(here, flags.unreplicated);
+    // A guest that has this name goes first, so that a command for it never deletes the data of the others.
+    if (id === ALL_SAVED) return runDeleteAll(cluster, options, context);
     return (flags.delete ? runDelete : runShow)(cluster, { ...options, id }, context);
   }
   if (flags.test) return runTest(cluster, { ...options, waitMs: flags.bootTimeout ?? BOOT_MS }, context);
@@ -337,6 +346,24 @@ async function runShow(cluster: Cluster, options: SavedDataOptions, ui: Ui): Pro
     `Copy the files that you need. Then, to delete the changes permanently:\n  tailmox failover --unreplicated ${options.id} --delete`,
   ];
   return { outcome: "shown", result: { outcome: "shown", name: nameOf(failover), volumes }, lines };
+}
+
+async function runDeleteAll(
+  cluster: Cluster,
+  options: Omit<SavedDataOptions, "id"> & Pick<FailoverFlags, "delete">,
+  ui: Ui,
+): Promise<Done> {
+  if (!options.delete || options.withSnapshots)
+    throw new UserError("E_USAGE", "--unreplicated all needs --delete, and takes no --with-snapshots", {
+      likely: "only one set of saved data can be mounted, or be deleted together with your snapshots",
+      fix: "tailmox failover and tailmox restore list the saved data",
+    });
+  const result = await deleteAllSavedData(cluster, options, ui);
+  if (!result) return DRY_RUN;
+  const names = result.deleted.map(nameOf);
+  const outcome = names.length > 0 ? "deleted" : "nothing to do";
+  const lines = names.length > 0 ? [] : ["There is no saved data."];
+  return { outcome, result: { outcome, names }, lines, failure: result.failure };
 }
 
 async function runDelete(cluster: Cluster, options: SavedDataOptions, ui: Ui): Promise<Done> {

@@ -2,20 +2,20 @@
 
 import type { Cluster } from "../cluster/cluster.ts";
 import { UserError } from "../errors.ts";
-import { assertNotAwaited, planDeletion } from "../failover/unreplicated/deletion.ts";
 import { counted, size } from "../format.ts";
 import type { Host } from "../host/host.ts";
 import { quote } from "../host/ssh.ts";
 import type { Plan, Step } from "../host/step.ts";
 import { type GuestSetup, readSetup } from "../pve/guests/guest.ts";
 import { deleteSnapshot } from "../pve/guests/snapshot-tasks.ts";
-import { type FailoverRecord, isWholeDisk, nameOf, oldDisksOf } from "../state/records/failovers.ts";
+import { type FailoverRecord, hasWholeDisks, nameOf } from "../state/records/failovers.ts";
 import type { DataSwitch } from "../state/records/switches.ts";
 import { refusal } from "../storage/driver.ts";
 import { hasIndependentSnapshots, removalOf } from "../storage/names.ts";
 import { isSaved } from "../storage-tools/volume-names.ts";
 import { describePoint, savedVersion } from "../versions/choose.ts";
 import { readCosts, readSavedSpace } from "../versions/cost.ts";
+import { assertNotAwaited, planDeletion } from "../versions/deletion.ts";
 import type { Naming } from "../versions/own-snapshots.ts";
 import type { DiskVersion, Version, Versions } from "../versions/version.ts";
 import { type FileArchive, planKeepFiles } from "./keep-files.ts";
@@ -61,7 +61,7 @@ export async function planDelete(
       `tailmox restore ${guest} ${head?.name} --delete${point.kind === "snapshot" ? ` --with-snapshots ${snapshot}` : ""}`,
     );
   }
-  const isWhole = (saved.savedDisks.some(isWholeDisk) || oldDisksOf(saved).length > 0) && !isUnpacked(saved);
+  const isWhole = hasWholeDisks(saved) && !isUnpacked(saved);
   const command = `tailmox restore ${guest} ${point.name} --delete${isWhole ? " --accept-risk whole-disk" : ""}${keepFiles === undefined ? "" : ` --keep-files ${quote(keepFiles)}`}`;
   const kept =
     keepFiles === undefined ? undefined : planKeepFiles(cluster, point, saved, keepFiles, archives);

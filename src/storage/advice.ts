@@ -8,10 +8,9 @@ import { readFailovers } from "../state/records/failover-file.ts";
 import {
   type FailoverRecord,
   formatSavedData,
+  hasWholeDisks,
   isOpen,
-  isWholeDisk,
   nameOf,
-  oldDisksOf,
   waitsForSpace,
 } from "../state/records/failovers.ts";
 import { COMPARE_UNIT } from "../state/records/hold-units.ts";
@@ -174,8 +173,7 @@ export function adviceForRecord(record: FailoverRecord): FootprintAdvice {
     const what = `the failover of guest ${record.guest}, which ends once its changes on ${record.fromNode} are saved`;
     return advice("unfinished", what, "see what it is waiting for", "tailmox failover");
   }
-  const isWhole = record.savedDisks.some(isWholeDisk) || oldDisksOf(record).length > 0;
-  const risk = isWhole ? " --accept-risk whole-disk" : "";
+  const risk = hasWholeDisks(record) ? " --accept-risk whole-disk" : "";
   const command = `tailmox failover --unreplicated ${nameOf(record)} --delete${risk}`;
   return advice("saved", formatSavedData(record), "delete this data permanently", command);
 }

@@ -85,7 +85,7 @@ const routed: Driver = {
     for (const [one, own] of Map.groupBy(copies, ({ volume }) => driverOf(volume)))
       await one.delete(cluster, own);
   },
-  deletedWith: (cluster, copy) => driverOf(copy.volume).deletedWith(cluster, copy),
+  deletedWith: (cluster, copy, alongWith) => driverOf(copy.volume).deletedWith(cluster, copy, alongWith),
   async switchNeeds(cluster, change) {
     const all = await Promise.all(splitSwitch(change).map(([one, own]) => one.switchNeeds(cluster, own)));
     return {

@@ -64,8 +64,8 @@ export interface Driver {
   mount(node: PveNode, volume: string, sinceMs?: number): Promise<MountedVolume>;
   /** Unmounts and destroys volumes. Throws E_RESTORE_POINT before the first one if saved data is still in use. */
   delete(cluster: Cluster, volumes: readonly Copy[]): Promise<void>;
-  /** The scheduled points and the owner's snapshots that `delete` would destroy with a volume. */
-  deletedWith(cluster: Cluster, volume: Copy): Promise<DiskSnapshot[]>;
+  /** The scheduled points and the owner's snapshots that `delete` would destroy with a volume, if `alongWith` goes too. It throws as `delete` does. */
+  deletedWith(cluster: Cluster, volume: Copy, alongWith: readonly Copy[]): Promise<DiskSnapshot[]>;
   switchNeeds(cluster: Cluster, change: DataSwitch): Promise<SwitchNeeds>;
   /** Permanently frees the space of the stopped guest's present state, so that the point fits. */
   discard(cluster: Cluster, change: DataSwitch): Promise<void>;

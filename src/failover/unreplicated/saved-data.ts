@@ -1,11 +1,12 @@
 import type { Cluster } from "../../cluster/cluster.ts";
-import { UserError } from "../../errors.ts";
+import { afterChanges, combined, throwAll, UserError } from "../../errors.ts";
 import type { Plan, Step } from "../../host/step.ts";
 import { agreed, type Ui } from "../../host/ui.ts";
 import { changeFailovers, readFailovers } from "../../state/records/failover-file.ts";
 import {
   type FailoverRecord,
   formatSavedData,
+  hasWholeDisks,
   isOpen,
   isRestorePoint,
   isWholeDisk,
@@ -15,11 +16,18 @@ import {
   waitsForSpace,
 } from "../../state/records/failovers.ts";
 import type { MountedVolume } from "../../storage/driver.ts";
+import { planBulkDeletion } from "../../versions/bulk-deletion.ts";
 import { MOUNT_WARNING, mountStep } from "../../versions/clone.ts";
+import {
+  commandToDelete,
+  copiesOf,
+  formatDisks,
+  planDeletion,
+  withExistingData,
+} from "../../versions/deletion.ts";
 import type { Naming } from "../../versions/own-snapshots.ts";
 import { applyFailover } from "../execute.ts";
 import type { FailoverOptions } from "../failover.ts";
-import { commandToDelete, copiesOf, formatDisks, planDeletion, withExistingData } from "./deletion.ts";
 import { planDiscard, withWaitingData } from "./stalled-data.ts";
 
 export interface SavedDataOptions
@@ -53,10 +61,39 @@ export async function deleteSavedData(cluster: Cluster, options: SavedDataOption
   return (await applyIfAgreed(cluster, { ...plan, losses }, options, ui)) ? failover : undefined;
 }
 
+/** In place of a VMID, this means all saved data in the cluster, including what `tailmox restore` lists. */
+export const ALL_SAVED = "all";
+export const DELETE_ALL = `tailmox failover --unreplicated ${ALL_SAVED} --delete`;
+
+/** What cannot be deleted stays, and is reported as the `failure`. Returns undefined for a dry run. */
+export async function deleteAllSavedData(cluster: Cluster, options: Omit<SavedDataOptions, "id">, ui: Ui) {
+  const { steps, losses, deleted, obstacles } = await planBulkDeletion(
+    cluster,
+    await readFailovers(cluster.here),
+  );
+  if (steps.length === 0) {
+    throwAll(obstacles);
+    return { deleted };
+  }
+  const risk = new UserError("E_RISK", "This destroys whole disks", {
+    likely: "no guest has this data",
+    fix: `to destroy them permanently: ${DELETE_ALL} --accept-risk whole-disk`,
+  });
+  const plan = {
+    title: "Plan: delete all saved data",
+    steps,
+    losses: [...losses, ...obstacles.map(({ message }) => `Left out, because ${message}.`)],
+    risks: deleted.some(hasWholeDisks) && !options.acceptRisks.includes("whole-disk") ? [risk] : [],
+  };
+  if (!(await applyIfAgreed(cluster, plan, options, ui))) return undefined;
+  const [first, ...more] = obstacles;
+  return { deleted, failure: first && afterChanges(combined(first, ...more), "E_TAKEOVER") };
+}
+
 async function applyIfAgreed(
   { here }: Cluster,
   plan: Plan,
-  options: SavedDataOptions,
+  options: Omit<SavedDataOptions, "id">,
   ui: Ui,
 ): Promise<boolean> {
   if (!(await agreed({ ...plan, command: options.command }, options, ui))) return false;

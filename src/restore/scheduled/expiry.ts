@@ -2,7 +2,6 @@
 
 import { findHindrance } from "../../activity/read.ts";
 import type { Cluster } from "../../cluster/cluster.ts";
-import { planDeletion } from "../../failover/unreplicated/deletion.ts";
 import { size } from "../../format.ts";
 import { clock } from "../../host/clock.ts";
 import { readClockSync } from "../../host/clock-skew.ts";
@@ -13,6 +12,7 @@ import { type FailoverRecord, formatSavedData } from "../../state/records/failov
 import { KEEP_DELETED } from "../../state/settings/keys.ts";
 import type { Settings } from "../../state/settings/settings.ts";
 import { driver } from "../../storage/disks.ts";
+import { planDeletion } from "../../versions/deletion.ts";
 
 /** The records of all nodes whose period has passed. */
 export async function listExpired({ here }: Cluster, settings: Settings): Promise<FailoverRecord[]> {

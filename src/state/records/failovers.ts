@@ -4,7 +4,7 @@
  * changes the records, and failover-format.ts knows how they are stored.
  */
 
-import { counted, timeStamp, utcTime } from "../../format.ts";
+import { counted, formatGuests, timeStamp, utcTime } from "../../format.ts";
 import { otherPoolsOf, thinPoolsOf } from "../../pve/guests/storage.ts";
 import type { ClusterConfig } from "../../pve/nodes.ts";
 import { hasThinJob, jobsOf } from "../../pve/replication/jobs.ts";
@@ -241,6 +241,10 @@ export function hasSavedData(failover: FailoverRecord): boolean {
   return failover.savedDisks.length + oldDisksOf(failover).length > 0;
 }
 
+export function hasWholeDisks(record: FailoverRecord): boolean {
+  return record.savedDisks.some(isWholeDisk) || oldDisksOf(record).length > 0;
+}
+
 /**
  * For example "changes from guest 104 since 2026-03-01 14:05 UTC", or "1 whole disk from guest 104". It gives no duration,
  * because the guest may have been off for most of the time until `endedMs`.
@@ -255,6 +259,26 @@ export function formatSavedData(failover: FailoverRecord): string {
   const since = `since ${utcTime(copiedMs)} UTC`;
   if (disks === 0) return `changes from guest ${guest} ${since}`;
   return `${counted(disks, "whole disk")} from guest ${guest}${savedDisks.every(isWholeDisk) ? "" : ` and its changes ${since}`}`;
+}
+
+/** Names each kind of data once, as in "changes from guests 100, 101; the disks of deleted guest 104". */
+export function summarizeSavedData(records: readonly FailoverRecord[]): string {
+  if (records.length === 1) return records.map(formatSavedData).join();
+  const kinds = records.flatMap((record) => kindsOf(record).map((kind) => ({ kind, guest: record.guest })));
+  return [...Map.groupBy(kinds, ({ kind }) => kind)]
+    .map(
+      ([kind, own]) =>
+        `${kind} ${formatGuests([...new Set(own.map(({ guest }) => guest))].sort((a, b) => Number(a) - Number(b)))}`,
+    )
+    .join("; ");
+}
+
+function kindsOf(record: FailoverRecord): string[] {
+  if (record.cause === "deleted") return ["the disks of deleted"];
+  if (record.cause === "differed") return ["differing replicas of"];
+  if (isRestorePoint(record)) return ["former states of"];
+  if (!hasWholeDisks(record)) return ["changes from"];
+  return record.savedDisks.every(isWholeDisk) ? ["whole disks from"] : ["whole disks from", "changes from"];
 }
 
 /** For example "unreplicated data has been saved: 1 whole disk from guest 104". */

@@ -176,8 +176,10 @@ export async function deleteVolumes(cluster: Cluster, copies: readonly Copy[]): 
   }
 }
 
-export async function deletedWith(cluster: Cluster, { node, volume }: Copy): Promise<DiskSnapshot[]> {
-  const thin = await readThin(await cluster.node(node));
+export async function deletedWith(cluster: Cluster, { node: owner, volume }: Copy): Promise<DiskSnapshot[]> {
+  const node = await cluster.node(owner);
+  const thin = await readThin(node);
+  if (isSaved(volume)) await assertClosed(node, partsOf(thin, volume));
   return dependentsOf(thin, volume).map(({ name, kind, lv }) => ({
     ...{ volume, name, kind },
     ...{ guid: snapshotGuid(lv), timeMs: Number(fieldsOf(lv).timeMs ?? lv.createdMs) },

@@ -90,8 +90,12 @@ export async function deleteDatasets(cluster: Cluster, volumes: readonly Copy[])
   }
 }
 
-export async function deletedWith(cluster: Cluster, volume: Copy): Promise<DiskSnapshot[]> {
-  const { dataset, heir } = await readHeir(cluster, volume);
+export async function deletedWith(
+  cluster: Cluster,
+  volume: Copy,
+  alongWith: readonly Copy[],
+): Promise<DiskSnapshot[]> {
+  const { dataset, heir } = await readHeir(cluster, volume, alongWith);
   const snapshots = dataset?.snapshots ?? [];
   const inherited = snapshots.findIndex(({ name }) => heir?.origin === `${volume.volume}@${name}`) + 1;
   return restorableAmong(volume.volume, snapshots.slice(inherited));
@@ -101,12 +105,15 @@ export async function deletedWith(cluster: Cluster, volume: Copy): Promise<DiskS
  * A dataset has clones after several restores, or if it has taken over the snapshots of a volume that Proxmox has freed
  * (src/holds/give-way.pl). The one that branches off last inherits the snapshots that they need.
  */
-async function readHeir(cluster: Cluster, { node: name, volume }: Copy) {
+async function readHeir(cluster: Cluster, { node: name, volume }: Copy, alongWith: readonly Copy[] = []) {
   const node = await cluster.node(name);
   const tree = await node.zfs.datasets([volume]);
   const clones = clonesOf(tree, volume);
   const user = isSaved(volume) && clones.find((one) => !isSaved(one.name));
-  if (!user) return { node, dataset: tree.get(volume), heir: clones.at(-1) };
+  const heir = clones.findLast(
+    (one) => !alongWith.some((copy) => copy.node === name && copy.volume === one.name),
+  );
+  if (!user) return { node, dataset: tree.get(volume), heir };
   throw new UserError("E_RESTORE_POINT", `${volume} on ${name} is in use`, {
     likely: `${user.name} is a clone of it`,
     fix: `delete that clone first, on ${name}: ${removalOf(user.name)}`,

@@ -1,12 +1,12 @@
 import { describe, expect, test } from "bun:test";
 import { failBack } from "../../../src/failover/failback/failback.ts";
-import { planDeletion } from "../../../src/failover/unreplicated/deletion.ts";
 import { deleteSavedData } from "../../../src/failover/unreplicated/saved-data.ts";
 import { localTime } from "../../../src/format.ts";
 import { snapshotNames } from "../../../src/pve/guests/config.ts";
 import { readFailovers } from "../../../src/state/records/failover-file.ts";
 import { nameOf } from "../../../src/state/records/failovers.ts";
 import { driver } from "../../../src/storage/disks.ts";
+import { planDeletion } from "../../../src/versions/deletion.ts";
 import { POOL } from "../../sim/programs/zfs.ts";
 import { killAtEachChange, type Simulator, type Work } from "../../sim/simulator.ts";
 import { createLv } from "../../sim/thin-pools.ts";

@@ -1,13 +1,13 @@
 /** The one plan that deletes saved data. It lists what would go from the storage itself, and then deletes nothing else. */
 
-import { findHindrance } from "../../activity/read.ts";
-import { refuseFor } from "../../activity/rules.ts";
-import type { Cluster } from "../../cluster/cluster.ts";
-import { obstacleOf, UserError } from "../../errors.ts";
-import { listed, size } from "../../format.ts";
-import type { Plan, Step } from "../../host/step.ts";
-import { datasetIn } from "../../pve/guests/storage.ts";
-import { deleteFailover, readFailovers, setSavedDisks } from "../../state/records/failover-file.ts";
+import { findHindrance } from "../activity/read.ts";
+import { refuseFor } from "../activity/rules.ts";
+import type { Cluster } from "../cluster/cluster.ts";
+import { obstacleOf, UserError } from "../errors.ts";
+import { listed, size } from "../format.ts";
+import type { Plan, Step } from "../host/step.ts";
+import { datasetIn } from "../pve/guests/storage.ts";
+import { deleteFailover, readFailovers, setSavedDisks } from "../state/records/failover-file.ts";
 import {
   type FailoverRecord,
   formatSavedData,
@@ -18,21 +18,32 @@ import {
   nameOf,
   nodesWithVolumes,
   oldDisksOf,
-} from "../../state/records/failovers.ts";
-import { deleteSavedConfig } from "../../state/records/saved-configs.ts";
-import { type DataSwitch, readOpenSwitches, undoCommand } from "../../state/records/switches.ts";
-import { driver } from "../../storage/disks.ts";
-import { type Copy, type DiskSnapshot, refusal } from "../../storage/driver.ts";
-import { hasIndependentSnapshots } from "../../storage/names.ts";
-import { propertiesOf } from "../../storage/properties.ts";
-import { syncSoon } from "../../storage/replicas.ts";
-import { isSaved, shownName } from "../../storage-tools/volume-names.ts";
-import { freeVolume, readOldDisks, readOldSnapshots } from "../../versions/old-disks.ts";
-import { assertNamed, type Naming, namesOf } from "../../versions/own-snapshots.ts";
+} from "../state/records/failovers.ts";
+import { deleteSavedConfig } from "../state/records/saved-configs.ts";
+import { type DataSwitch, readOpenSwitches, undoCommand } from "../state/records/switches.ts";
+import { driver } from "../storage/disks.ts";
+import { type Copy, type DiskSnapshot, refusal } from "../storage/driver.ts";
+import { hasIndependentSnapshots } from "../storage/names.ts";
+import { propertiesOf } from "../storage/properties.ts";
+import { syncSoon } from "../storage/replicas.ts";
+import { isSaved, shownName } from "../storage-tools/volume-names.ts";
+import { freeVolume, readOldDisks, readOldSnapshots } from "./old-disks.ts";
+import { assertNamed, type Naming, namesOf } from "./own-snapshots.ts";
 
-interface Deletion extends Plan {
+export interface Deletion extends Plan {
+  /** The record, with only the data that the plan destroys. */
+  readonly data: FailoverRecord;
+  /** The names of the restore points that go with it. */
+  readonly points: readonly string[];
   /** Those of the `losses` that name snapshots and points. */
   readonly contents: readonly string[];
+}
+
+/** Several sets of saved data that go together. A snapshot survives in none of them, and on ZFS it may pass from one to the next. */
+export interface Batch {
+  readonly copies: readonly Copy[];
+  /** The guids of the snapshots that any of their plans lists. `planDeletion` adds to it. */
+  readonly listed: Set<string>;
 }
 
 /**
@@ -42,7 +53,9 @@ interface Deletion extends Plan {
 export async function planDeletion(
   cluster: Cluster,
   failover: FailoverRecord,
-  request: Naming & { readonly keepsDisks?: boolean } = { command: commandToDelete(failover, true) },
+  request: Naming & { readonly keepsDisks?: boolean; readonly batch?: Batch } = {
+    command: commandToDelete(failover, true),
+  },
 ): Promise<Deletion> {
   const found = await withExistingData(cluster, failover);
   const isSource = ({ source }: DataSwitch) => source === nameOf(failover);
@@ -62,7 +75,7 @@ export async function planDeletion(
       fix: `tailmox failover --unreplicated ${nameOf(failover)} shows how to reattach it. ${riskHint}`,
     });
   }
-  const doomed = (await readDoomed(cluster, deleted)).filter(
+  const doomed = (await readDoomed(cluster, deleted, request.batch?.copies)).filter(
     ({ kind, name }) => kind !== "other" || !returning?.names.has(name),
   );
   // Whoever deletes a guest, or restores a backup over it, has deleted its snapshots. These are only their replicas.
@@ -74,6 +87,8 @@ export async function planDeletion(
       ? [`!! These points are a part of it, and are destroyed too: ${points.join(", ")}.`]
       : []),
   ];
+  const known = request.batch?.listed ?? new Set<string>();
+  for (const { guid } of doomed) known.add(guid);
   const step: Step = {
     name: "delete",
     title:
@@ -85,9 +100,7 @@ export async function planDeletion(
       // The question may have been open for long. A guest may have got the name of an old disk in the meantime.
       const current = await withExistingData(cluster, deleted);
       await assertNotAwaited(cluster, isSource);
-      const added = (await readDoomed(cluster, current)).filter(
-        ({ guid }) => !doomed.some((one) => one.guid === guid),
-      );
+      const added = (await readDoomed(cluster, current)).filter(({ guid }) => !known.has(guid));
       if (added.length > 0)
         throw refusal(
           `the plan does not list ${listed(namesOf(added))}, which would be destroyed too`,
@@ -121,7 +134,7 @@ export async function planDeletion(
     ...contents,
   ];
   const steps = returning ? [returnStep(cluster, failover, returning.names, request), step] : [step];
-  return { title: `Plan: delete ${nameOf(failover)}`, steps, losses, contents };
+  return { title: `Plan: delete ${nameOf(failover)}`, steps, losses, contents, data: deleted, points };
 }
 
 /**
@@ -170,12 +183,19 @@ function returnStep(
 }
 
 /** The points and the owner's snapshots that would go with the data, unless the guest or other saved data has them too. */
-async function readDoomed(cluster: Cluster, data: FailoverRecord): Promise<DiskSnapshot[]> {
+async function readDoomed(
+  cluster: Cluster,
+  data: FailoverRecord,
+  alongWith: readonly Copy[] = [],
+): Promise<DiskSnapshot[]> {
   const config = await cluster.config();
   const { storages, members, homes } = config;
   const old = oldDisksOf(data).flatMap((volid) => datasetIn(storages, volid) ?? []);
   const copies = [...copiesOf(data), ...old.map((volume) => ({ node: data.fromNode, volume }))];
-  const lists = [readOldSnapshots(config, data), ...copies.map((one) => driver.deletedWith(cluster, one))];
+  const lists = [
+    readOldSnapshots(config, data),
+    ...copies.map((one) => driver.deletedWith(cluster, one, alongWith)),
+  ];
   const all = (await Promise.all(lists)).flat();
   if (all.length === 0) return [];
   const { nodes } = await driver.list(cluster, [...members.keys()], [data.guest]);
@@ -184,7 +204,7 @@ async function readDoomed(cluster: Cluster, data: FailoverRecord): Promise<DiskS
     .flatMap(([node, volumes]) =>
       [...volumes.values()].filter(({ name }) => isSaved(name) || node === homes.get(data.guest)),
     )
-    .filter(({ name }) => !copies.some(({ volume }) => volume === name))
+    .filter(({ name }) => ![...copies, ...alongWith].some(({ volume }) => volume === name))
     .flatMap(({ snapshots }) => snapshots.map(({ guid }) => guid));
   return all.filter(({ guid }) => !elsewhere.includes(guid));
 }
