@@ -65,6 +65,9 @@ time means the newest point that is not later, and a day means its end.
 The present state and the later points are saved, so a second restore reverses
 the first. If a restore is interrupted, run it again.
 
+--mount and --unmount ask for no confirmation. The node's kernel reads the
+guest's file systems, so mount only those of a guest that you trust.
+
 A guest's bind mounts stay as they are in a restore. To get files back from one,
 mount a point of its guest, or of the DIRECTORY, which is its path on the node.
 

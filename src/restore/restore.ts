@@ -79,16 +79,21 @@ export interface RestoreResult {
 export async function restore(cluster: Cluster, options: RestoreOptions, ui: Ui): Promise<RestoreResult> {
   const { guest, action, as } = options;
   const understood: string[] = [];
-  const apply: Apply = async (plan, result) => {
-    const losses = [...understood.map((line) => `${line}.`), ...plan.losses];
-    if (!(await agreed({ ...plan, losses, command: options.command }, options, ui)))
-      return { outcome: "dry run", guest };
-    await applySteps(cluster.here, plan.steps, ui.progress).catch((error: unknown) => {
-      throw afterChanges(error, "E_GUEST_FAILED");
-    });
-    return result();
-  };
-  if (guest.startsWith("/")) return showDirectory(cluster, options, apply);
+  const applyWith =
+    (consent: Consent): Apply =>
+    async (plan, result) => {
+      const losses = [...understood.map((line) => `${line}.`), ...plan.losses];
+      if (!(await agreed({ ...plan, losses, command: options.command }, consent, ui)))
+        return { outcome: "dry run", guest };
+      await applySteps(cluster.here, plan.steps, ui.progress).catch((error: unknown) => {
+        throw afterChanges(error, "E_GUEST_FAILED");
+      });
+      return result();
+    };
+  const apply = applyWith(options);
+  // A read-only mount changes no data. Unpacking a backup for it still asks, because that takes time and space.
+  const applyUnasked = applyWith({ ...options, yes: true });
+  if (guest.startsWith("/")) return showDirectory(cluster, options, applyUnasked);
   const begun = await findBegun(cluster, options);
   if (begun) return resume(cluster, begun, options, apply);
   const phase = ui.progress.phase("Points", `reading those of guest ${guest}`);
@@ -101,7 +106,7 @@ export async function restore(cluster: Cluster, options: RestoreOptions, ui: Ui)
     const plan = planUnmount(cluster, guest, found);
     const steps = [...plan.steps, ...hideSteps(await readHistories(cluster, guest))];
     if (steps.length === 0) return { outcome: "nothing to do", guest };
-    return apply({ ...plan, steps }, () => ({ outcome: "unmounted", guest }));
+    return applyUnasked({ ...plan, steps }, () => ({ outcome: "unmounted", guest }));
   }
   if (
     action === "delete" &&
@@ -152,7 +157,7 @@ export async function restore(cluster: Cluster, options: RestoreOptions, ui: Ui)
     const plan = planMount(cluster, point, found, volumes);
     const shown = shownAt(await readHistories(cluster, guest), point.timeMs);
     const steps = [...plan.steps, ...shown.map((one) => showStep(cluster, one, directories))];
-    return apply({ ...plan, steps }, () => ({
+    return applyUnasked({ ...plan, steps }, () => ({
       outcome: "mounted",
       ...chosen,
       volumes,

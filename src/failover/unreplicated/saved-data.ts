@@ -37,12 +37,17 @@ export interface SavedDataOptions
   readonly id: string;
 }
 
-/** Mounts a guest's saved data read-only. The record that it returns lists only the datasets that still exist. */
+/** Mounts a guest's saved data read-only, without a question. The record that it returns lists only the datasets that still exist. */
 export async function showSavedData(cluster: Cluster, options: SavedDataOptions, ui: Ui) {
   const record = findSaved(await readFailovers(cluster.here), options.id);
   const failover = await (waitsForSpace(record) ? withWaitingData : withExistingData)(cluster, record);
   const volumes: MountedVolume[] = [];
-  const isApplied = await applyIfAgreed(cluster, planShow(cluster, failover, volumes), options, ui);
+  const isApplied = await applyIfAgreed(
+    cluster,
+    planShow(cluster, failover, volumes),
+    { ...options, yes: true },
+    ui,
+  );
   return isApplied ? { failover, volumes } : undefined;
 }
 
