@@ -7,14 +7,15 @@ import { resolveGuests, resolveNode } from "../cluster/names.ts";
 import { UserError } from "../errors.ts";
 import { type FailbackResult, failBack } from "../failover/failback/failback.ts";
 import type { Selection } from "../failover/failback/find.ts";
+import { DELETE_ALL } from "../failover/unreplicated/saved-data.ts";
 import { formatGuests, wrap } from "../format.ts";
 import { readFailovers } from "../state/records/failover-file.ts";
 import {
   type FailoverRecord,
-  formatSavedData,
   isOpen,
   isRestorePoint,
   shortName,
+  summarizeSavedData,
 } from "../state/records/failovers.ts";
 import { rateFlag } from "../state/uplinks.ts";
 
@@ -112,8 +113,11 @@ export function closing(
     ...saved
       .slice(0, 1)
       .flatMap((first) => [
-        `Saved, and not part of any guest: ${saved.map(formatSavedData).join(", ")}.`,
+        `Saved, and not part of any guest: ${summarizeSavedData(saved)}.`,
         `To inspect that data: tailmox failover --unreplicated ${shortName(first, saved)}`,
+        ...(new Set(saved.map(({ guest }) => guest)).size > 1
+          ? [`To delete all saved data permanently: ${DELETE_ALL}`]
+          : []),
       ]),
   ];
 }

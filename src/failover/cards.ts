@@ -2,9 +2,9 @@
 
 import type { Cluster } from "../cluster/cluster.ts";
 import { readClusterFacts } from "../cluster/guests/cluster-facts.ts";
+import { formatBriefly } from "../cluster/guests/remarks.ts";
 import { misplacedCards } from "../cluster/guests/wiring.ts";
 import { reasonOf } from "../errors.ts";
-import { formatGuests } from "../format.ts";
 import { confirmRoutes } from "../guest-network/confirm.ts";
 import { offsiteEntries, recordMoves, repairCards, settleCards } from "../guest-network/rewire.ts";
 import { untilPrepared } from "../guest-network/wait.ts";
@@ -22,7 +22,7 @@ export function prepareNetwork(cluster: Cluster, placed: readonly Planned[]): St
   if (moves.length === 0) return [];
   const step: Step = {
     name: "network",
-    title: `prepare the network of ${formatGuests(moves.map(({ guest }) => guest.id))}`,
+    title: `prepare the network of ${formatBriefly(moves.map(({ guest }) => guest.id))}`,
     usually: "usually 3 s",
     do: async () => {
       const table = await recordMoves(cluster, moves);

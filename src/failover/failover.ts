@@ -112,11 +112,12 @@ export async function failOver(cluster: Cluster, options: FailoverOptions, ui: U
   return continueWithStorages(cluster, await failOverOnce(cluster, options, ui), next, ui);
 }
 
+/** `shownBefore` is what the owner was told about the guests before a wait, after which this begins again. */
 async function failOverOnce(
   cluster: Cluster,
   options: FailoverOptions,
   ui: Ui,
-  mayWait = true,
+  shownBefore?: object,
 ): Promise<FailoverResult> {
   const { here } = cluster;
   const config = await cluster.config();
@@ -147,10 +148,6 @@ async function failOverOnce(
   if (down.length + diskless.length === 0 && lost.length > 0 && !isResumed) throw mustBeNamed(lost);
   if (down.length + diskless.length === 0 && !hasWork) throw hasNotFailed(named, here.name);
   phase[left.length > 0 ? "warn" : "ok"](`${placed.length} to fail over`);
-  ui.progress.note(
-    ...formatCandidates(candidates),
-    ...(await describeExtent(cluster, named, partition.names)),
-  );
   const unrouted: string[] = [];
   const moving = placed.map(({ guest }) => guest);
   const isForced = hasWork && isMinority(partition);
@@ -180,15 +177,26 @@ async function failOverOnce(
     skippedRouters: (candidates.routers ?? []).map(({ id }) => id),
     left: left.map(({ guest, why, waitsFor }) => ({ guest: guest.id, why, ...(waitsFor && { waitsFor }) })),
   };
+  const shown = {
+    result,
+    online: partition.names,
+    byHa: byHa.map(({ guest, corrections }) => [guest.home, corrections]),
+    unchosen: candidates.unchosen.map(({ id }) => id),
+  };
+  if (!Bun.deepEquals(shown, shownBefore))
+    ui.progress.note(
+      ...formatCandidates(candidates),
+      ...(await describeExtent(cluster, named, partition.names)),
+    );
   if (!hasWork) return { outcome: "nothing to do", ...result };
   await assertUnmasked(here, [SERVICE.unit]);
 
   const shared = await sharedGuests(cluster, outage, candidates);
   const mustBeOff = (down.length > 0 && placed.length + shared.length > 0) || !partition.quorate;
-  const check = { facts: inspection.facts, partition, nodes, shared, mayWait };
+  const check = { facts: inspection.facts, partition, nodes, shared, mayWait: shownBefore === undefined };
   const verdict = mustBeOff ? await checkNodeIsOff(here, check, options, ui) : "off";
   // During that wait, HA may have moved guests, and nodes may have come or gone.
-  if (verdict === "has waited") return failOverOnce(cluster, options, ui, false);
+  if (verdict === "has waited") return failOverOnce(cluster, options, ui, shown);
   const acceptRisks = [...options.acceptRisks, ...(verdict === "off, but listed" ? [STALE_LISTING] : [])];
   const runFor = async (chosen: Candidates) => {
     const first = [

@@ -1,4 +1,5 @@
 import type { Cluster } from "../cluster/cluster.ts";
+import { formatBriefly } from "../cluster/guests/remarks.ts";
 import { reasonOf, UserError } from "../errors.ts";
 import { formatGuests } from "../format.ts";
 import type { Step } from "../host/step.ts";
@@ -22,7 +23,7 @@ export function startsFromVersions({ guest, source }: Planned): boolean {
 export function promoteReplicas(cluster: Cluster, placed: readonly Planned[], failures: Failures): Step {
   return {
     name: "disks",
-    title: `create the disks of ${formatGuests(placed.map(({ guest }) => guest.id))} from the replicas on LVM-thin`,
+    title: `create the disks of ${formatBriefly(placed.map(({ guest }) => guest.id))} from the replicas on LVM-thin`,
     usually: "usually 2 s each",
     do: async (here, onProgress) => {
       for (const { guest, node } of placed) {

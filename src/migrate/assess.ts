@@ -2,6 +2,7 @@ import type { Cluster } from "../cluster/cluster.ts";
 import { readClusterFacts } from "../cluster/guests/cluster-facts.ts";
 import { isCurrent, leftOutOn, withChangedSettings } from "../cluster/guests/left-out.ts";
 import { type CardReach, formatCards } from "../cluster/guests/reach.ts";
+import { about, type Remark } from "../cluster/guests/remarks.ts";
 import { bridgeOf, wiringOn } from "../cluster/guests/wiring.ts";
 import { planSnippets } from "../cluster/replicas/snippets.ts";
 import { assessGuest, withGuest } from "../placement/assess.ts";
@@ -35,7 +36,7 @@ export interface Destination {
     failback: Failback | undefined,
     options: Pick<AssessOptions, "copiedKeys"> & { readonly staysOff: boolean; readonly overcommit: boolean },
   ): Promise<{
-    readonly remarks: string[];
+    readonly remarks: Remark[];
     readonly cards: CardReach[];
     readonly wiring: Wiring | undefined;
   }>;
@@ -158,8 +159,8 @@ export async function readDestination(
       );
       return {
         remarks: [
-          ...formatCards(guest.title, node.name, shown),
-          ...[...unknowns, ...remarks].map((remark) => `!! ${guest.title}: ${remark}.`),
+          ...formatCards(guest, node.name, shown),
+          ...[...unknowns, ...remarks].map((remark) => about(guest, (who) => `!! ${who}: ${remark}.`)),
         ],
         cards: shown,
         wiring: findWiring(network, guest, node.name, cards, [...returning.keys()]),

@@ -21,6 +21,7 @@
 import { endMigration, endSwitch, returnAfterMigration, takeFromHa } from "../activity/pauses.ts";
 import type { Cluster } from "../cluster/cluster.ts";
 import { NOT_ENABLED } from "../cluster/guests/reach.ts";
+import { about, sayOnce } from "../cluster/guests/remarks.ts";
 import { planSnippets } from "../cluster/replicas/snippets.ts";
 import { obstacleOf, reasonOf, UserError } from "../errors.ts";
 import { size, timeSpan } from "../format.ts";
@@ -54,6 +55,7 @@ import { tidyTransit } from "./transit.ts";
 
 /** A longer initial sync is only started, so that no guest restarts at an unexpected time days later. */
 const LONGEST_WAIT_MS = 15 * 60_000;
+const RUN_AGAIN = "When that is complete, run this command again.";
 
 interface MigrationPlan extends Plan {
   /** The migrations of which this plan only starts the initial sync. */
@@ -80,7 +82,9 @@ export async function planMigrations(
     planned.reduce((sum, { sync }) => sum + sendingMs(sync.leftBytes, sync.mbit), 0) > LONGEST_WAIT_MS;
   const syncing = migrations.filter(({ initialSyncs }) => isLong && initialSyncs?.length);
   const later = migrations.filter((one) => syncing.some((other) => other === one || shares(one, other)));
-  const now = migrations.filter((migration) => !later.includes(migration));
+  const ready = migrations.filter((migration) => !later.includes(migration));
+  const isBrief = ready.filter(({ brief }) => brief).length > 1;
+  const now = ready.map((one) => (isBrief && one.brief ? { ...one, summary: one.brief.summary } : one));
   const moving = now.filter(({ guest }) => guest.home !== request.target);
   const targets = moving.map(({ guest }) => ({ guest, target: request.target }));
   const snippets = await planSnippets(cluster, await cluster.config(), targets);
@@ -101,26 +105,34 @@ export async function planMigrations(
     before,
     moves,
     after,
-    losses: [
-      ...later.map(
-        ({ guest }) =>
-          `${guest.title} is not migrated yet: this run only starts its initial sync. When that is complete, run this command again.`,
-      ),
-      ...new Set(planned.flatMap(({ facts }) => facts.notes)),
+    losses: sayOnce([
+      ...now.flatMap(({ brief }) => (isBrief && brief ? brief.downtime : [])),
+      ...later.map(({ guest }) => ({
+        guest,
+        say: (who: string) =>
+          `${who} is not migrated yet: this run only starts its initial sync. ${RUN_AGAIN}`,
+        sayOfMany: (who: string) => `For ${who}, this run only starts the initial sync. ${RUN_AGAIN}`,
+      })),
+      ...planned.flatMap(({ facts }) => facts.notes),
       ...snippets.warnings,
       ...(await spaceNotes(cluster, now)),
       ...(await offloadWarnings(migrations.map(({ source }) => source))),
       ...migrations.flatMap(({ failback, remarks = [] }) => [...remarks, ...(failback?.warnings ?? [])]),
-      ...new Set(now.flatMap(({ directories = [] }) => directories.flatMap(({ remarks }) => remarks))),
+      ...now.flatMap(({ directories = [] }) => directories.flatMap(({ remarks }) => remarks)),
       ...now
         .filter(isTakenFromHa)
-        .map(
-          ({ guest, failback, way }) =>
-            `HA ignores ${guest.title} until it ${way === "restart" ? "runs again" : "has arrived"}${needsRestart(failback) ? " with its original settings" : ""}.`,
+        .map(({ guest, failback, way }) =>
+          about(
+            guest,
+            (who) =>
+              `HA ignores ${who} until it ${way === "restart" ? "runs again" : "has arrived"}${needsRestart(failback) ? " with its original settings" : ""}.`,
+          ),
         ),
       ...now
         .filter(mayBeForcedOff)
-        .map(({ guest }) => `HA powers ${guest.title} off if its shutdown takes longer than 60 s.`),
+        .map(({ guest }) =>
+          about(guest, (who) => `HA powers ${who} off if its shutdown takes longer than 60 s.`),
+        ),
       ...(now.some(({ initialSyncs }) => initialSyncs)
         ? ["The old disks become replicas, which replication keeps up to date."]
         : []),
@@ -129,7 +141,7 @@ export async function planMigrations(
       )
         ? [NOT_ENABLED]
         : []),
-    ],
+    ]),
     later,
     unrouted,
   };

@@ -6,6 +6,7 @@ import { readClusterFacts } from "../cluster/guests/cluster-facts.ts";
 import type { Places } from "../cluster/guests/former-storages.ts";
 import { leftOutOn } from "../cluster/guests/left-out.ts";
 import type { CardReach } from "../cluster/guests/reach.ts";
+import { about, type Remark } from "../cluster/guests/remarks.ts";
 import { findMove } from "../cluster/sites/moved.ts";
 import { obstacleOf, summaryOf, throwAll, UserError } from "../errors.ts";
 import { longTime, size } from "../format.ts";
@@ -61,13 +62,15 @@ export interface Migration extends Transport {
   readonly way: "off" | "live" | "restart";
   /** The description in the plan, with the expected downtime. */
   readonly summary: string;
+  /** `summary` in two parts, for a plan of several guests, which states their reason and downtime only once. */
+  readonly brief?: { readonly summary: string; readonly downtime: Remark };
   /** The record of an earlier run that did not see the guest running again. It must run in the end, even if it is off now. */
   readonly unfinished?: MigrationRecord | undefined;
   readonly failback?: Failback | undefined;
   /** The clones of mirrors whose files return with it. Guests that share one have the same object. */
   readonly directories?: readonly DirectoryReturn[];
   /** What else the plan has to say about the guest. */
-  readonly remarks?: readonly string[];
+  readonly remarks?: readonly Remark[];
   /** What becomes of its network cards. It is undefined if the guest is on the target already. */
   readonly cards?: readonly CardReach[];
   readonly wiring?: Wiring | undefined;
@@ -334,15 +337,24 @@ async function findMigration(
     isHandover && guest.tool === "qm" && !restart ? "a live migration cannot use its replica" : undefined;
   const notLive =
     restoring ?? recabling ?? handing ?? (fullCopy ? fullCopy.whyNotLive : route.whyNotLive(mbit));
+  // The downtime of a full copy is the guest's own, and may be hours.
+  const brief = (action: string, say: (subject: string) => string) =>
+    !fullCopy && { brief: { summary: first + action, downtime: about(guest, say) } };
   if (notLive === undefined)
     return {
       ...migration,
       way: "live",
       summary: `${first}migrate it live${also}, with a few seconds of downtime${copying}`,
+      ...brief(`migrate it live${also}`, (who) => `A live migration pauses ${who} for a few seconds.`),
     };
   return {
     ...migration,
     way: "restart",
     summary: `${first}migrate it${also}${also && ","} with a restart, because ${notLive}${copying}. Downtime: ${fullCopy ? "all of that time" : "about 1 min"}, plus its shutdown and boot`,
+    ...brief(
+      `migrate it${also}`,
+      (who) =>
+        `This restarts ${who}, because ${restoring ? "its original settings or data cannot be restored while it runs" : notLive}. Downtime: about 1 min, plus its shutdown and boot.`,
+    ),
   };
 }

@@ -1,6 +1,7 @@
 /** Whether a guest can be reached under its address on another node. src/placement/checks/network.ts decides it for each card. */
 
 import { type Card, type Lan, refusalCode } from "../../state/records/network.ts";
+import { about, type Remark, type Subject } from "./remarks.ts";
 
 /**
  * - "home": the node is on the card's home LAN, possibly through a bridge with another name
@@ -89,19 +90,30 @@ export function whyRouter(
 }
 
 /** One line for each card that a plan has to mention. Those that the user may not expect begin with "!! ". */
-export function formatCards(title: string, node: string, cards: readonly CardReach[]): string[] {
-  return cards.flatMap(({ key, kind, bridge, isRewired, address, why, fix, note }) => {
-    if (note !== undefined) return `${title}: ${note}`;
+export function formatCards(guest: Subject, node: string, cards: readonly CardReach[]): Remark[] {
+  return cards.flatMap(({ key, kind, bridge, isRewired, address, why, fix, note }): Remark | [] => {
+    if (note !== undefined) return about(guest, (who) => `${who}: ${note}`);
     if (why !== undefined && kind !== "unreachable")
-      return `!! ${title} is not reachable at ${address} on ${node}, because ${why}.`;
+      return {
+        guest,
+        say: (who) => `!! ${who} is not reachable at ${address} on ${node}, because ${why}.`,
+        sayOfMany: (who) => `!! ${who} is unreachable at the address of ${key} on ${node}, because ${why}.`,
+      };
     if (kind === "offsite")
-      return `${title}: ${key} keeps the address ${address} on ${node}, isolated from that site's LAN`;
+      return {
+        guest,
+        say: (who) => `${who}: ${key} keeps the address ${address} on ${node}, isolated from that site's LAN`,
+        sayOfMany: (who) => `${who}: ${key} keeps its address on ${node}, isolated from that site's LAN`,
+      };
     if (kind === "unreachable")
-      return `!! ${title}: ${key} has no network on ${node}, because ${why}. Fix: ${fix}`;
+      return `!! ${guest.title}: ${key} has no network on ${node}, because ${why}. Fix: ${fix}`;
     if (kind === "mapped")
-      return `!! ${title}: ${key} is plugged into ${bridge} of ${node}, where its address may not work`;
+      return about(
+        guest,
+        (who) => `!! ${who}: ${key} is plugged into ${bridge} of ${node}, where its address may not work`,
+      );
     return kind === "home" && isRewired
-      ? `${title}: ${key} is on its home LAN, through ${bridge} of ${node}`
+      ? about(guest, (who) => `${who}: ${key} is on its home LAN, through ${bridge} of ${node}`)
       : [];
   });
 }

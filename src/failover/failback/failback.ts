@@ -8,6 +8,7 @@
 
 import type { Cluster } from "../../cluster/cluster.ts";
 import { afterChanges, obstacleOf } from "../../errors.ts";
+import { capitalized, formatGuests } from "../../format.ts";
 import { applySteps } from "../../host/step.ts";
 import { agreed, type Consent, type Ui } from "../../host/ui.ts";
 import { orStaying } from "../../migrate/arrival.ts";
@@ -106,7 +107,10 @@ export async function failBack(cluster: Cluster, options: FailbackOptions, ui: U
         ({ guest, storage, server }) =>
           `Guest ${guest.id} follows with a plan of its own, once guest ${server} serves the storage ${storage} again.`,
       ),
-      ...remaining.map(({ guest, why }) => `!! Guest ${guest} does not fail back: ${why}.`),
+      ...[...Map.groupBy(remaining, ({ why }) => why)].map(
+        ([why, own]) =>
+          `!! ${capitalized(formatGuests(own.map(({ guest }) => guest)))} ${own.length > 1 ? "do" : "does"} not fail back: ${why}.`,
+      ),
     ],
   };
   if (!(await agreed(shown, options, ui))) return { outcome: "dry run", guests, left };

@@ -11,6 +11,7 @@
 import { readPauses, takeFromHa, wantedHaState } from "../../activity/pauses.ts";
 import { findHindrance } from "../../activity/read.ts";
 import type { Cluster } from "../../cluster/cluster.ts";
+import { about, type Remark, sayOnce } from "../../cluster/guests/remarks.ts";
 import { UserError } from "../../errors.ts";
 import { settleCards } from "../../guest-network/rewire.ts";
 import { assertUnmasked } from "../../host/mask.ts";
@@ -44,7 +45,7 @@ import { type FailbackPlan, formatRoute, type Move } from "./plan.ts";
 export async function planOffline(cluster: Cluster, returning: readonly Returning[]): Promise<FailbackPlan> {
   const moves: Move[] = [];
   const staying: Staying[] = [];
-  const losses: string[] = [];
+  const losses: Remark[] = [];
   for (const one of returning) {
     const record = await findAwaited(cluster, one);
     if (!record || !(await canContinue(cluster, one, record))) continue;
@@ -59,7 +60,7 @@ export async function planOffline(cluster: Cluster, returning: readonly Returnin
   if (moves.length > 0) await assertUnmasked(cluster.here, [SERVICE.unit]);
   const before = moves.length > 0 ? await programSteps(cluster.here) : [];
   // The copies are shut down in the reverse of their start order.
-  return { before, after: [], moves: moves.reverse(), staying, losses };
+  return { before, after: [], moves: moves.reverse(), staying, losses: sayOnce(losses) };
 }
 
 /** After the stage "away", the volumes on the original node may no longer have its data. */
@@ -118,12 +119,20 @@ function laterSnapshots(guest: GuestSetup, { takenMs }: Failover): string[] {
   );
 }
 
-function formatLosses({ guest, target }: Returning, record: Failover): string[] {
+function formatLosses({ guest, target }: Returning, record: Failover): Remark[] {
   const { title, home } = guest;
   if (home === target) return [`This finishes the interrupted --undo of ${title}.`];
   return [
-    `!! ${target} is offline, so tailmox cannot see whether ${title} runs there. If it does not, it is unavailable until ${target} is back.`,
-    `!! ${title} continues with the data and settings that it has on ${target}. What it has written on ${home} stays there, and is saved when ${target} returns. Its replication is paused until then.`,
+    about(
+      guest,
+      (who) =>
+        `!! ${target} is offline, so tailmox cannot see whether ${who} runs there. If it does not, it is unavailable until ${target} is back.`,
+    ),
+    about(
+      guest,
+      (who) =>
+        `!! ${who} continues with the data and settings that it has on ${target}. What it has written on ${home} stays there, and is saved when ${target} returns. Its replication is paused until then.`,
+    ),
     ...laterSnapshots(guest, record).map(
       (name) =>
         `!! Snapshot ${name} of ${title} is from after the failover. It leaves the guest, and stays in the saved data.`,

@@ -4,6 +4,7 @@ import { findHindrance } from "../../activity/read.ts";
 import { refuseFor } from "../../activity/rules.ts";
 import type { Cluster } from "../../cluster/cluster.ts";
 import { readClusterFacts } from "../../cluster/guests/cluster-facts.ts";
+import { about, type Remark } from "../../cluster/guests/remarks.ts";
 import { utcTime } from "../../format.ts";
 import { sourcesOf } from "../../placement/directories.ts";
 import type { GuestSetup } from "../../pve/guests/guest.ts";
@@ -33,7 +34,7 @@ import { assertSameNames, keepPresent, planDisks } from "./undo-disks.ts";
 export interface Undo {
   readonly change: DataSwitch;
   /** What the plan has to say about the guest's data. */
-  readonly remarks: readonly string[];
+  readonly remarks: readonly Remark[];
 }
 
 /** `begun` is the record of an interrupted run. Throws E_RESTORE_POINT or E_COPY_ROOM. */
@@ -84,8 +85,12 @@ export async function findUndo(
   await assertSwitchable(found, change, guest, guest);
   const remarks = [
     ...(await assertSwitchFits(cluster, change)).remarks,
-    `!! ${guest.title} goes back to the data that it had on ${target} at about ${utcTime(source.endedMs ?? source.takenMs)} UTC. ` +
-      `What it has written since its failover at ${utcTime(source.takenMs)} UTC leaves the guest, and is saved on ${target}.`,
+    about(
+      guest,
+      (who) =>
+        `!! ${who} goes back to the data that it had on ${target} at about ${utcTime(source.endedMs ?? source.takenMs)} UTC. ` +
+        `What it has written since its failover at ${utcTime(source.takenMs)} UTC leaves the guest, and is saved on ${target}.`,
+    ),
     ...ofDisks,
     ...sourcesOf(await readClusterFacts(here), guest.home, guest.settings)
       .filter(({ path }) => cloneAt(path))

@@ -10,6 +10,7 @@
  */
 
 import type { Cluster } from "../../cluster/cluster.ts";
+import { sayOnce } from "../../cluster/guests/remarks.ts";
 import { joinResults, type Step } from "../../host/step.ts";
 import { nameOf } from "../../state/records/failovers.ts";
 import { readOpenSwitches } from "../../state/records/switches.ts";
@@ -68,7 +69,7 @@ export async function planUndo(
   return {
     ...plan,
     moves,
-    losses: [...possible.flatMap(({ remarks }) => remarks), ...plan.losses],
+    losses: sayOnce([...possible.flatMap(({ remarks }) => remarks), ...plan.losses]),
     staying: [...staying, ...plan.staying],
   };
 }

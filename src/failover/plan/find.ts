@@ -1,9 +1,10 @@
 import { readPauses, wantedHaState } from "../../activity/pauses.ts";
-import { formatOld } from "../../ages.ts";
+import { formatOld, isRecent } from "../../ages.ts";
 import type { Cluster } from "../../cluster/cluster.ts";
 import type { ClusterFacts } from "../../cluster/guests/cluster-facts.ts";
 import { changedSettings, isCurrent } from "../../cluster/guests/left-out.ts";
 import { formatCards } from "../../cluster/guests/reach.ts";
+import { about, type Remark, sayOnce } from "../../cluster/guests/remarks.ts";
 import { mirrorsOf } from "../../directories/clones.ts";
 import { UserError } from "../../errors.ts";
 import { formatGuests } from "../../format.ts";
@@ -299,60 +300,26 @@ export function formatCandidates({
   byHa,
   isTest = false,
 }: Omit<Candidates, "earlier" | "owners"> & { readonly isTest?: boolean }): string[] {
-  const age = (ms: number) => `a replica that is ${formatOld(ms, clock.now())}`;
-  const warn = ({ title }: GuestSetup, lines: readonly string[]) =>
-    lines.map((line) => `!! ${title}: ${line}`);
-  const from = (ms: number | undefined) => (ms === undefined ? "and needs no replica" : `from ${age(ms)}`);
-  // Each mirror has a line of its own.
-  const toName = (all: (typeof placed)[number]["adjustments"]) =>
-    all.filter(({ kind }) => kind !== "directory");
   const atBoot = placed.flatMap(({ guest, changes }) =>
     changes.some(({ key }) => key === "onboot") ? guest.id : [],
   );
-  return [
-    ...placed.flatMap(
-      ({
-        guest,
-        node: target,
-        copiedMs: ms,
-        restore,
-        point,
-        adjustments,
-        changes,
-        cards,
-        remarks,
-        unknowns,
-      }) => [
-        `${guest.title}: starts on ${target} ${restore ? formatBackup(restore) : point ? `from ${describePoint(point)}` : from(ms)}` +
-          (toName(adjustments).length > 0 ? `, ${formatAdjustments(toName(adjustments))}` : ""),
-        ...warn(guest, [
-          ...new Set(
-            toName(adjustments)
-              // Setup tests the failover while the first mirrors are still on their way.
-              .filter(({ awaitsMirror }) => !(isTest && awaitsMirror))
-              .map((one) => `${formatAdjustments([one])}, because ${one.why}`),
-          ),
-        ]),
-        ...placeholdersIn(changedSettings(new Map(), isTest ? [] : changes.filter(isCurrent))).map(
-          (path) => `${guest.title}: ${path} is empty and read-only until the failback`,
-        ),
-        ...mirrorsOf({ adjustments }).map(
-          ({ source, timeMs }) =>
-            `${guest.title}: gets ${source.path} from a mirror that is ${formatOld(timeMs, clock.now())}`,
-        ),
-        ...formatCards(guest.title, target, cards),
-        ...warn(guest, [...remarks, ...unknowns]),
-      ],
-    ),
-    ...byHa
-      .filter(({ guest }) => !left.some((one) => one.guest.id === guest.id))
-      .flatMap(({ guest, from: node, copiedMs: ms, corrections }) => [
+  const ofHa = byHa
+    .filter(({ guest }) => !left.some((one) => one.guest.id === guest.id))
+    .flatMap(({ guest, from: node, copiedMs: ms, corrections }) => [
+      about(guest, (who) =>
         guest.home === node
-          ? `${guest.title}: HA recovers it automatically within 4 min${ms === undefined ? "" : `; there is ${age(ms)}`}`
-          : `${guest.title}: already moved to ${guest.home}${guest.ha ? " by HA" : ""}`,
-        ...warn(guest, corrections ? formatCorrections(corrections) : []),
-      ]),
-    ...left.map(({ guest, why }) => `!! ${guest.title} cannot start: ${why}`),
+          ? `${who}: HA recovers it automatically within 4 min${ms === undefined ? "" : `; there is ${formatReplica(ms)}`}`
+          : `${who}: already moved to ${guest.home}${guest.ha ? " by HA" : ""}`,
+      ),
+      ...warnings(guest, corrections ? formatCorrections(corrections) : []),
+    ]);
+  const all = [...placed, ...byHa, ...left].map(({ guest }) => guest);
+  return [
+    ...formatStarts(placed),
+    ...sayOnce([...placed.flatMap((one) => remarksOn(one, isTest)), ...ofHa], all),
+    ...[...Map.groupBy(left, ({ why }) => why)].map(
+      ([why, own]) => `!! ${formatTitles(own)} cannot start: ${why}`,
+    ),
     ...routers.map(formatSkippedRouter),
     ...(atBoot.length > 0
       ? [`Until the failback, "Start at boot" is on for ${formatGuests(atBoot)}, to outlast a reboot.`]
@@ -365,4 +332,75 @@ export function formatCandidates({
       return `${skipped}. Add --all, or name the guests that you need.`;
     }),
   ];
+}
+
+/** An older replica is not summed up with the others, so that the reader sees which guest loses more. */
+const USUAL_AGE_MS = 20 * 60_000;
+
+/** One line for all the guests that start alike. */
+function formatStarts(placed: readonly Planned[]): string[] {
+  const isUsual = ({ restore, point, copiedMs }: Planned) =>
+    !restore && !point && copiedMs !== undefined && isRecent(copiedMs, clock.now(), USUAL_AGE_MS);
+  const without = (one: Planned) => (toName(one).length > 0 ? `, ${formatAdjustments(toName(one))}` : "");
+  const groups = Map.groupBy(
+    placed,
+    (one) => `${one.node} ${isUsual(one) || formatSource(one)}${without(one)}`,
+  );
+  return [...groups.values()].flatMap(([first, ...more]) => {
+    if (!first) return [];
+    if (more.length === 0)
+      return `${first.guest.title}: starts on ${first.node} ${formatSource(first)}${without(first)}`;
+    const own = [first, ...more];
+    const oldestMs = Math.min(...own.flatMap(({ copiedMs }) => copiedMs ?? []));
+    const source = isUsual(first)
+      ? `from a replica that is at most ${formatOld(oldestMs, clock.now())}`
+      : formatSource(first);
+    return `${formatTitles(own)}: each starts on ${first.node} ${source}${without(first)}`;
+  });
+}
+
+/** Such as "guests 100 (web), 101". */
+function formatTitles(all: readonly { readonly guest: GuestSetup }[]): string {
+  return formatGuests(all.map(({ guest: { id, name } }) => (name === undefined ? id : `${id} (${name})`)));
+}
+
+function formatSource({ restore, point, copiedMs }: Planned): string {
+  if (restore) return formatBackup(restore);
+  if (point) return `from ${describePoint(point)}`;
+  return copiedMs === undefined ? "and needs no replica" : `from ${formatReplica(copiedMs)}`;
+}
+
+function formatReplica(timeMs: number): string {
+  return `a replica that is ${formatOld(timeMs, clock.now())}`;
+}
+
+/** Each mirror has a line of its own. */
+function toName({ adjustments }: Planned): Planned["adjustments"] {
+  return adjustments.filter(({ kind }) => kind !== "directory");
+}
+
+function remarksOn(planned: Planned, isTest: boolean): Remark[] {
+  const { guest, node, changes, cards, remarks, unknowns } = planned;
+  const leftOut = toName(planned)
+    // Setup tests the failover while the first mirrors are still on their way.
+    .filter(({ awaitsMirror }) => !(isTest && awaitsMirror))
+    .map((one) => `${formatAdjustments([one])}, because ${one.why}`);
+  return [
+    ...warnings(guest, leftOut),
+    ...placeholdersIn(changedSettings(new Map(), isTest ? [] : changes.filter(isCurrent))).map((path) =>
+      about(guest, (who) => `${who}: ${path} is empty and read-only until the failback`),
+    ),
+    ...mirrorsOf(planned).map(({ source, timeMs }) =>
+      about(
+        guest,
+        (who) => `${who}: gets ${source.path} from a mirror that is ${formatOld(timeMs, clock.now())}`,
+      ),
+    ),
+    ...formatCards(guest, node, cards),
+    ...warnings(guest, [...remarks, ...unknowns]),
+  ];
+}
+
+function warnings(guest: GuestSetup, lines: readonly string[]): Remark[] {
+  return lines.map((line) => about(guest, (who) => `!! ${who}: ${line}`));
 }
