@@ -14,6 +14,9 @@ export const leaveCommand = defineCommand({
         help: "leave although no other node can be reached, for example after this node was removed while it was off",
       },
       away: "leave although another node is offline",
+      "saved-data":
+        "permanently delete the saved data of failovers, restores and deleted guests that involves this node",
+      "whole-disk": "with saved-data: also destroy whole disks, which may exist nowhere else",
     }),
     ...changeFlags,
   },
@@ -21,6 +24,9 @@ export const leaveCommand = defineCommand({
 its own guests, storages, users and API tokens, and nothing that belongs to the
 other nodes. HA and replication end for its guests, and replicas to and from it
 are deleted. First migrate any guests that should stay in the cluster.
+
+Saved data that involves this node could not be restored afterwards. The plan
+lists it, and deletes it only if you type yes or accept the risk saved-data.
 
 The host stays in the tailnet. Afterwards, tailmox up joins the cluster again,
 and tailmox undo reverts tailmox's remaining changes. To take out a node that

@@ -3,6 +3,7 @@ import type { InspectedCluster } from "../cluster/inspection/inspected.ts";
 import { reasonOf } from "../errors.ts";
 import { capitalized, counted, size, wrap } from "../format.ts";
 import { withDeadline } from "../host/run.ts";
+import type { Mirror } from "../state/records/mirrors.ts";
 import { costOf, inOrder } from "../storage/advice.ts";
 import { archiveFootprint } from "../storage/archives/footprint.ts";
 import { driver } from "../storage/disks.ts";
@@ -17,13 +18,14 @@ export async function readFootprint(
   cluster: Cluster,
   name: string,
   measureWithinMs?: number,
+  formerMirrors: readonly Mirror[] = [],
 ): Promise<FootprintItem[]> {
   // A read-only command calls its own node "this host".
   const node = { ...(await cluster.node(name)), name };
   const inPools = await driver.footprint(cluster, node, measureWithinMs);
   return inOrder([
     ...inPools,
-    ...(await mirrorFootprint(cluster, node, measureWithinMs)),
+    ...(await mirrorFootprint(cluster, node, measureWithinMs, formerMirrors)),
     ...(await archiveFootprint(cluster, node)),
   ]);
 }

@@ -11,10 +11,12 @@ import { driver } from "./disks.ts";
 import type { FootprintAdvice, FootprintItem } from "./footprint.ts";
 import type { MirrorVolume } from "./mirrors/volumes.ts";
 
+/** `former` are records that the node no longer has. They only give the directories their names. */
 export async function mirrorFootprint(
   cluster: Cluster,
   node: PveNode,
   measureWithinMs?: number,
+  former: readonly Mirror[] = [],
 ): Promise<FootprintItem[]> {
   const { storages, mirrors } = await readClusterFacts(cluster.here);
   const pools = await driver.mirrorPools(node, storages);
@@ -24,7 +26,7 @@ export async function mirrorFootprint(
     const mirror = mirrors.find(({ id, target }) => id === volume.id && target === node.name);
     const bytes = volume.version ? 0 : (mirror?.found?.bytes ?? 0);
     return {
-      advice: adviceFor(volume, mirror),
+      advice: adviceFor(volume, volumes, mirror, mirror ?? former.find(({ id }) => id === volume.id)),
       name: nameOf(volume),
       bytes,
       isHeld: false,
@@ -39,16 +41,37 @@ export async function mirrorFootprint(
   });
 }
 
-function adviceFor(volume: MirrorVolume, mirror: Mirror | undefined): FootprintAdvice {
-  const directory = mirror ? `${mirror.path} of ${mirror.node}` : "a directory that is not on record";
+function adviceFor(
+  volume: MirrorVolume,
+  all: readonly MirrorVolume[],
+  mirror: Mirror | undefined,
+  origin: Mirror | undefined,
+): FootprintAdvice {
+  const directory = origin ? `${origin.path} from ${origin.node}` : "an unknown directory";
   if (volume.use === "live") {
     const path = filesPathOf(volume);
-    const what = `the files of ${directory} as guests have used them after a failover, in ${path}`;
+    const what = `the copy of ${directory} that guests have used since a failover, in ${path}`;
     const deletion = `tailmox replicate --remove ${path}`;
-    return advice("saved", what, "delete them permanently, once no guest uses them", deletion);
+    return advice("saved", what, "delete it permanently, once no guest uses it", deletion);
   }
-  if (!mirror)
-    return advice("former-replica", `the mirror of ${directory}`, "delete it permanently", volume.removal);
+  if (!mirror && volume.use)
+    return advice(
+      "former-replica",
+      `a clone of the mirror of ${directory}`,
+      "delete it permanently",
+      volume.removal,
+    );
+  if (!mirror) {
+    // On LVM-thin each point is a volume of its own.
+    const parts = all.filter(({ id, pool, use }) => id === volume.id && pool === volume.pool && !use);
+    const removal = [...new Set(parts.map((one) => one.removal))].join("; ");
+    return advice(
+      "former-replica",
+      `the mirror of ${directory}, with its points`,
+      "delete it permanently",
+      removal,
+    );
+  }
   const deletion = `tailmox replicate --remove ${quote(mirror.path)}`;
   return volume.use === "view"
     ? advice(

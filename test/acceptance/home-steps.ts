@@ -292,13 +292,12 @@ export async function leave(hosts: DefaultHosts, earlier: HostName): Promise<voi
   await expectData(hosts, "second", "music", [MUSIC], 100);
 }
 
-/** `leave` refuses while there is saved data, and while an offsite guest would lose its network. */
+/** `leave` needs consent to delete saved data, and refuses while an offsite guest would lose its network. */
 async function leaveAsAdvised(hosts: DefaultHosts, host: HostName): Promise<void> {
-  for (let refusals = 0; refusals < 4; refusals++) {
-    const hasLeft = await runOrFollowAdvice(hosts, host, "tailmox leave");
-    if (hasLeft) return;
-  }
-  throw new Error("leave still refuses after its advice was followed");
+  const command = "tailmox leave --accept-risk saved-data whole-disk";
+  // The first refusal has to name every obstacle.
+  const hasLeft = await runOrFollowAdvice(hosts, host, command);
+  if (!hasLeft) await show(hosts, host, `${command} --yes`);
 }
 
 /** Returns false if the command was refused. A deletion that would take the owner's snapshot has advice of its own. */

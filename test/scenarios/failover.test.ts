@@ -126,8 +126,10 @@ describeLab("a site fails, and returns", () => {
     await waitForVotes(lab.plan, [lab.host("pve2")], { quorate: false, votes: 1 });
 
     const plan = await succeeds(lab, "pve2", "failover pve1 --all --dry-run");
-    expect(plan).toMatch(/guest 100: starts on pve2 from a replica that is \d+ min old/);
-    expect(plan).toContain("guest 102: its last replication run was interrupted");
+    expect(plan).toMatch(
+      /guests? 100\b[^:]*: (?:each )?starts on pve2 from a replica that is (?:at most )?\d+ min old/,
+    );
+    expect(plan).toMatch(/guests? [\d, ]*102[\d, ]*: its last replication run was interrupted/);
     expect(plan).toMatch(/guest 110 cannot start: \w+ has no replica/);
     await expectRefused("pve2", "failover pve1 --accept-risk alive", "E_RISK");
   });
@@ -174,7 +176,7 @@ describeLab("a site fails, and returns", () => {
     expect((await lab.tailmox("pve1", "status")).text).toMatch(
       /has been saved: .*changes from guest 100 since [\d :-]+ UTC, /,
     );
-    await expectRefused("pve1", "leave", "E_COPY_IN_THE_WAY");
+    await expectRefused("pve1", "leave", "E_RISK");
   });
 
   test("replication goes on the other way, and leaves saved data alone", async () => {

@@ -17,19 +17,21 @@ import { jobsOf } from "../../pve/replication/jobs.ts";
 import { type ClusterStatus, sameName } from "../../pve/types.ts";
 import { onlineNodes } from "../../quorum/splits/online.ts";
 import { failoversWith } from "../../state/records/failover-file.ts";
+import type { FailoverRecord } from "../../state/records/failovers.ts";
 import { readHolds } from "../../state/records/holds.ts";
 import { LEAVE_STATE, type Leaving } from "../../state/records/leave.ts";
 import { readMigrationRecords } from "../../state/records/migration.ts";
 import { readNeeded } from "../../state/records/no-quorum.ts";
 import { SET_ASIDE_STATE } from "../../state/records/set-aside.ts";
 import { isListed } from "../remove/forget-node.ts";
+import { readUsableMirrors } from "../remove/mirrors.ts";
 import { type Contact, connectAll, findContact, type NoContact, readLeaveFacts } from "./facts.ts";
 import { planLeaving } from "./plan.ts";
-import { hasRecord, type Leftovers, readLeftovers } from "./saved-data.ts";
+import { deleteElsewhere, type Leftovers, planSavedData, readLeftovers } from "./saved-data.ts";
 import { isStandalone } from "./standalone.ts";
 
 interface LeaveOptions extends Consent {
-  readonly acceptRisks: readonly ("alone" | "away")[];
+  readonly acceptRisks: readonly ("alone" | "away" | "saved-data" | "whole-disk")[];
 }
 
 /** The `result` of `tailmox leave --json`. */
@@ -49,9 +51,10 @@ export interface LeaveResult extends Leftovers {
  * Makes this node standalone with its own guests and settings, and removes it from the other nodes' configuration
  * (docs/dev/facts/proxmox.md#leaving-a-cluster).
  *
- * The first step records the cluster as it was, because this host cannot read that any more once it is standalone. HA and
- * replication end while both sides can still talk. Then this host's database is replaced, and a remaining node, the
- * contact, deletes what refers to it, ending with its SSH key. A second run resumes from the record, which goes last.
+ * Saved data is deleted first, while a refusal still leaves the cluster as it is. The next step records the cluster as it
+ * was, because this host cannot read that any more once it is standalone. HA and replication end while both sides can
+ * still talk. Then this host's database is replaced, and a remaining node, the contact, deletes what refers to it,
+ * ending with its SSH key. A second run resumes from the record, which goes last.
  */
 export async function leaveCluster(cluster: Cluster, options: LeaveOptions, ui: Ui): Promise<LeaveResult> {
   const { here } = cluster;
@@ -60,15 +63,31 @@ export async function leaveCluster(cluster: Cluster, options: LeaveOptions, ui: 
   const { node, address, place: membership, guests, copies } = facts;
   if (membership.kind !== "member") throw new Error("the record of an unfinished leave describes no cluster");
   const status = membership.cluster;
-  const found = await contactFor(cluster, facts, status, options);
+  const { found, records = [], obstacles = [] } = await checkLeaving(cluster, facts, status, options);
   const contact = found === "removed" ? undefined : found;
   const leaving = found === "removed" ? await withGuestsHeldBack(cluster, facts) : facts;
+  const saved = await planSavedData(cluster, records, options.acceptRisks);
+  const refusals = [...obstacles, ...saved.obstacles];
+  // Planning finds obstacles of its own, such as an offsite guest, and the owner should learn of all of them in one run.
+  const own = await planLeaving(cluster, leaving, status, contact).catch((error: unknown) => {
+    if (error instanceof UserError && error.code !== "E_INTERRUPTED")
+      throwAll([...refusals, error, ...saved.risks]);
+    throw error;
+  });
+  if (refusals.some(Boolean)) throwAll([...refusals, ...saved.risks]);
   phase.ok(
     `${node} is in "${status.name}"; ${contact ? `${contact.host.name} will remove it from the cluster` : "no other node is involved"}`,
   );
-  const plan = await planLeaving(cluster, leaving, status, contact);
+  const plan = {
+    ...own,
+    steps: [...saved.steps, ...own.steps],
+    losses: [...own.losses, ...saved.losses],
+    risks: saved.risks,
+  };
   const result = { node, cluster: status.name, guests, forgottenBy: contact?.host.name ?? null, copies };
   if (!(await agreed(plan, options, ui))) return { outcome: "dry run", ...result };
+  // Only these records know the paths of the mirrors that stay, and they end with the membership.
+  const mirrors = await readUsableMirrors(here);
   const apply = () => applySteps(here, plan.steps, ui.progress);
   if (contact) {
     const nodes = contact.status.members;
@@ -82,19 +101,24 @@ export async function leaveCluster(cluster: Cluster, options: LeaveOptions, ui: 
   await verify(here, node, contact);
   const change = { what: "delete the record of the unfinished leave", undo: "nothing" };
   await cluster.state(LEAVE_STATE).update(change, () => undefined);
-  return { outcome: "left", ...result, ...(await readLeftovers(cluster, node)) };
+  return { outcome: "left", ...result, ...(await readLeftovers(cluster, node, mirrors)) };
 }
 
-/**
- * Throws if this node must not leave. Returns undefined if it is the only node, or if no contact was accepted as a risk,
- * and "removed" if a node has also rejected its key.
- */
-async function contactFor(
+interface Checked {
+  /** It is absent for the only node, or if no contact was accepted as a risk, and "removed" if a node has also rejected its key. */
+  readonly found?: Contact | "removed";
+  /** The saved data that this node has to delete. */
+  readonly records?: readonly FailoverRecord[];
+  readonly obstacles?: readonly (UserError | undefined)[];
+}
+
+/** Throws if there is no contact, without which nothing else can be checked. */
+async function checkLeaving(
   cluster: Cluster,
   leaving: Leaving,
   status: ClusterStatus,
   { acceptRisks }: LeaveOptions,
-): Promise<Contact | "removed" | undefined> {
+): Promise<Checked> {
   const { here } = cluster;
   const ceph = (await here.text("/etc/pve/ceph.conf")) === undefined ? undefined : hasCeph(leaving.node);
   const found = status.members.length === 1 ? undefined : await findContact(cluster, leaving, status);
@@ -103,9 +127,8 @@ async function contactFor(
   const isMounted = (await here.text("/etc/pve/.members").catch(() => "")) !== undefined;
   if (!found) {
     // The records end with the cluster, and without them no command could restore the saved data.
-    const failovers = isMounted ? await failoversWith(here, leaving.node) : [];
-    throwAll([ceph, ...failovers.map(hasRecord), ...(isMounted ? await busyGuests(here, leaving.node) : [])]);
-    return undefined;
+    const records = isMounted ? await failoversWith(here, leaving.node) : [];
+    return { records, obstacles: [ceph, ...(isMounted ? await busyGuests(here, leaving.node) : [])] };
   }
   if ("host" in found) {
     const owners = isMounted ? await readGuestNumbers(found.host) : undefined;
@@ -113,21 +136,22 @@ async function contactFor(
     const held = (isMounted ? await readHolds(here) : []).filter(
       ({ isOwn, guest }) => !isOwn && !failovers.some((failover) => failover.guest === guest),
     );
-    throwAll([
+    const canDelete = isMounted && status.quorate && !(await isStandalone(here));
+    const obstacles = [
       ceph,
-      ...failovers.map(hasRecord),
+      ...(canDelete ? [] : failovers.map((one) => deleteElsewhere(one, found.host.name))),
       ...held.map((hold) => mayHaveData(leaving.node, hold)),
       ...(owners ? await undecidedGuests(cluster, leaving.node, owners) : []),
       ...(owners ? await unfinishedHandovers(found, leaving.node, [...owners.keys()]) : []),
       ...(owners ? await busyGuests(found.host, leaving.node) : []),
       acceptRisks.includes("away") ? undefined : othersOffline(found.status, leaving.node),
-    ]);
-    return found;
+    ];
+    return { found, records: canDelete ? failovers : [], obstacles };
   }
   // A host that is standalone and rejected has left already, and was interrupted just before the end.
   const isMeant = (found.refused && (await isStandalone(here))) || acceptRisks.includes("alone");
   throwAll([ceph, isMeant ? undefined : noContact(leaving.node, status.name, found)]);
-  return found.refused ? "removed" : undefined;
+  return found.refused ? { found: "removed" } : {};
 }
 
 /** A router keeps starting, because the host could not be reached without it. A resumed run has the list already. */

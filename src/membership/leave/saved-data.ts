@@ -1,4 +1,4 @@
-/** Leaving drops this host's records of saved data, so it refuses while there are any, and names what stays in the pools. */
+/** Leaving drops this host's records of saved data, so it deletes that data first, and names what stays in the pools. */
 
 import type { Cluster } from "../../cluster/cluster.ts";
 import { reasonOf, UserError } from "../../errors.ts";
@@ -9,40 +9,41 @@ import {
   type FailoverRecord,
   formatSavedData,
   hasSavedData,
-  isOpen,
-  isRestorePoint,
-  nameOf,
+  hasWholeDisks,
+  summarizeSavedData,
 } from "../../state/records/failovers.ts";
+import type { Mirror } from "../../state/records/mirrors.ts";
 import { adviceForRecord } from "../../storage/advice.ts";
 import type { FootprintItem } from "../../storage/footprint.ts";
+import { type BulkDeletion, planBulkDeletion } from "../../versions/bulk-deletion.ts";
 import { MEASURE_WITHIN_MS } from "../../versions/cost.ts";
 
-export function hasRecord(record: FailoverRecord): UserError {
-  const { guest, fromNode } = record;
-  if (isOpen(record)) {
-    return new UserError("E_COPY_IN_THE_WAY", `the failover of guest ${guest} is not finished`, {
-      likely: `leaving deletes replicas, and with them the guest's unreplicated changes on ${fromNode}`,
-      fix: "wait until tailmox failover (without arguments) shows that the unreplicated changes are saved",
-    });
-  }
-  const { command } = adviceForRecord(record);
-  if (!hasSavedData(record)) {
-    return new UserError("E_COPY_IN_THE_WAY", `the cluster still has a notice about guest ${guest}`, {
-      likely: `it concerns a failover from ${fromNode}, and has no saved data`,
-      fix: `read it with tailmox failover, then delete it: ${command}`,
-    });
-  }
-  const look = isRestorePoint(record)
-    ? `tailmox restore ${guest} --list`
-    : `tailmox failover --unreplicated ${nameOf(record)}`;
-  return new UserError(
-    "E_COPY_IN_THE_WAY",
-    `the cluster still keeps saved data: ${formatSavedData(record)}`,
-    {
-      likely: "it involves this node, and tailmox could not restore it once the node has left",
-      fix: `take what you need from it (${look}), then delete it permanently: ${command}`,
-    },
-  );
+/** The deletion with which a leave begins. Only `risks` asks for consent, so --yes never destroys saved data. */
+export async function planSavedData(
+  cluster: Cluster,
+  records: readonly FailoverRecord[],
+  acceptRisks: readonly string[],
+): Promise<BulkDeletion & { readonly risks: readonly UserError[] }> {
+  const deletion = await planBulkDeletion(cluster, records);
+  const lost = deletion.deleted.filter(hasSavedData);
+  const needed = ["saved-data", ...(lost.some(hasWholeDisks) ? ["whole-disk"] : [])];
+  if (lost.length === 0 || needed.every((one) => acceptRisks.includes(one)))
+    return { ...deletion, risks: [] };
+  const accepted = [...acceptRisks.filter((one) => one === "away"), ...needed].join(" ");
+  const risk = new UserError("E_RISK", "Leaving deletes the saved data that involves this node", {
+    likely: `tailmox could not restore it afterwards: ${summarizeSavedData(lost)}`,
+    fix: `copy what you need (tailmox help uninstall). Then, to delete it permanently and leave: tailmox leave --accept-risk ${accepted}`,
+  });
+  return { ...deletion, risks: [risk] };
+}
+
+/** For a node that has lost its quorum or has left already, and therefore cannot change the cluster's records. */
+export function deleteElsewhere(record: FailoverRecord, contact: string): UserError {
+  const { what, effect, command } = adviceForRecord(record);
+  return new UserError("E_COPY_IN_THE_WAY", `the cluster still has ${what}`, {
+    likely: "it involves this node, which can delete nothing without quorum in the cluster",
+    fix: `to ${effect}, run on ${contact}: ${command}`,
+  });
 }
 
 /** A node without contact has no quorum to delete saved data, so it may leave with it. */
@@ -65,8 +66,12 @@ export interface Leftovers {
 }
 
 /** The node has left by now, so a pool that does not answer must not fail the command. */
-export function readLeftovers(cluster: Cluster, node: string): Promise<Leftovers> {
-  return readFootprint(cluster, node, MEASURE_WITHIN_MS).then(
+export function readLeftovers(
+  cluster: Cluster,
+  node: string,
+  mirrors: readonly Mirror[],
+): Promise<Leftovers> {
+  return readFootprint(cluster, node, MEASURE_WITHIN_MS, mirrors).then(
     (leftovers) => ({ leftovers }),
     (error: unknown) => ({ leftoversError: reasonOf(error) }),
   );

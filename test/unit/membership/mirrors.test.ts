@@ -10,9 +10,9 @@ import { type Simulator, simulate } from "../../sim/simulator.ts";
 import { failover, OPTIONS } from "../failover/on-simulator.ts";
 import { addKeysAndNames } from "./simulated.ts";
 
-function withMirror(body: (sim: Simulator) => Promise<void>): Promise<void> {
+function withMirror(body: (sim: Simulator) => Promise<void>, storage: "zfs" | "thin" = "zfs"): Promise<void> {
   const namedSites = { home: ["pve1"], parents: ["pve2"], office: ["pve3"] };
-  return simulate({ nodes: 3, namedSites }, async (sim) => {
+  return simulate({ nodes: 3, namedSites, storage }, async (sim) => {
     addKeysAndNames(sim);
     sim.node("pve1").write("/srv/photos/one.jpg", "a picture");
     const config = "mp0: /srv/photos,mp=/photos,replicate=0\n";
@@ -42,6 +42,14 @@ test.each([
     expect(JSON.stringify(await typeCommand(sim, "pve2", "doctor --space"))).toContain("the mirror of");
   }),
 );
+
+test("the list of what stays names the directory, and has one item for its mirror", () =>
+  withMirror(async (sim) => {
+    const { leftovers = [] } = await leave(sim, "pve2");
+    expect(leftovers.map(({ what }) => what).filter((what) => what.includes("mirror"))).toEqual([
+      "the mirror of /srv/photos from pve1, with its points",
+    ]);
+  }, "thin"));
 
 test("once their node has left, the mirrors go to another one, even if its pool has no guest", () =>
   withMirror(async (sim) => {

@@ -1,6 +1,7 @@
 /** What `leave` and `undo` do about LVM-thin. Afterwards nothing would alert the owner, so no snapshot may keep growing. */
 
 import { UserError } from "../../../errors.ts";
+import { formatGuests, listed } from "../../../format.ts";
 import type { Host } from "../../../host/host.ts";
 import { removeService, stopService } from "../../../host/service.ts";
 import type { Step } from "../../../host/step.ts";
@@ -14,7 +15,7 @@ import { inGuestOrder } from "../../../space/decide.ts";
 import { replaceState } from "../../../state/records/access.ts";
 import { THIN_POOLS_STATE, THIN_UNIT } from "../../../state/records/thin-pools.ts";
 import { listThin } from "../../../storage-tools/lvm/list.ts";
-import { growingIn, transfersIn } from "../holdings.ts";
+import { growingIn, type ThinHolding, transfersIn } from "../holdings.ts";
 import { THIN_SERVICE } from "../part.ts";
 import { removeNow } from "./give-up.ts";
 
@@ -29,7 +30,7 @@ export async function planWatchRemoval(
     const { lvs } = await listThin(here);
     return [...transfersIn(lvs), ...inGuestOrder(growingIn(node, lvs, guests))];
   };
-  const lost = new Set((await read()).map(({ what }) => what));
+  const lost = formatLost(await read());
   const step: Step = {
     name: "thin pools",
     title: `delete tailmox's snapshots of this host's guests on LVM-thin, and remove ${THIN_UNIT}`,
@@ -51,8 +52,24 @@ export async function planWatchRemoval(
       return "done";
     },
   };
-  const warning = `!! This permanently deletes ${[...lost].join(", ")}. The guests' disks, their own snapshots and saved data stay.`;
-  return { steps: [step], warnings: lost.size > 0 ? [warning] : [] };
+  const warning = `!! This permanently deletes ${lost}. The guests' disks and your own snapshots stay.`;
+  return { steps: [step], warnings: lost === "" ? [] : [warning] };
+}
+
+/** Such as "the restore points and sync snapshots of guests 101, 103". */
+function formatLost(holdings: readonly ThinHolding[]): string {
+  const guestsWith = (...kinds: readonly ThinHolding["kind"][]) =>
+    [...new Set(holdings.flatMap(({ kind, guest }) => (kinds.includes(kind) ? guest : [])))].sort(
+      (a, b) => Number(a) - Number(b),
+    );
+  const parts = [
+    { noun: "restore points", guests: guestsWith("point", "kept", "disputed") },
+    { noun: "sync snapshots", guests: guestsWith("base") },
+    { noun: "unfinished transfers", guests: guestsWith("transfer") },
+  ].filter(({ guests }) => guests.length > 0);
+  return [...Map.groupBy(parts, ({ guests }) => formatGuests(guests))]
+    .map(([guests, same]) => `the ${listed(same.map(({ noun }) => noun))} of ${guests}`)
+    .join(", and ");
 }
 
 /** Unlike Proxmox's jobs, these would silently stop without tailmox. Throws E_COPY_IN_THE_WAY. */

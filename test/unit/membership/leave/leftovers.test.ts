@@ -53,13 +53,6 @@ async function follow(sim: Simulator, name: string, line: string): Promise<void>
   else await sim.run(name, (cluster, ui) => deleteSavedData(cluster, options, ui));
 }
 
-async function followRefusal(sim: Simulator, name: string, error: UserError): Promise<void> {
-  const commands = Bun.inspect(error).match(
-    /tailmox failover --unreplicated \S+ --delete(?: --accept-risk [\w-]+)?/g,
-  );
-  for (const line of new Set(commands)) await follow(sim, name, line);
-}
-
 /** It leaves out the snapshots of Proxmox's own replication. */
 function volumesOn(sim: Simulator, name: string): string[] {
   return [...sim.node(name).volumes].flatMap(([path, { snapshots }]) => [
@@ -103,26 +96,45 @@ describe.each(["thin", "zfs"] as const)("on %s", (storage) => {
     expect(sim.warned).not.toContain("replication");
   });
 
-  it("after a failback, leave names the saved data and the command that deletes it", 3, async (sim) => {
+  it("after a failback, leave deletes the saved data, but not with --yes alone", 3, async (sim) => {
     await sim.addGuest("100", { replicas: ["pve2"] });
     sim.write("100");
     await failOverFrom(sim);
     await bringBack(sim);
     await sim.run("pve1", failback({ limitMbit: 100 }));
     const error = await refusalOn(sim, "pve1");
-    expect(error.message).toMatch(/^the cluster still keeps saved data: .* guest 100/);
-    await followRefusal(sim, "pve1", error);
-    await leave(sim, "pve1");
+    expect(error).toMatchObject({
+      code: "E_RISK",
+      fix: expect.stringMatching(/tailmox leave --accept-risk saved-data$/),
+    });
+    expect(sim.output.join("\n")).toContain(
+      "!! This permanently destroys saved data: changes from guest 100",
+    );
+    const saved = () => sim.nodes.flatMap(({ name }) => volumesOn(sim, name)).join();
+    expect(saved()).toContain("kept-100-");
+    await leave(sim, "pve1", { acceptRisk: ["saved-data"] });
+    expect([saved().includes("kept-"), sim.runningOn("100")]).toEqual([false, ["pve1"]]);
   });
 
   it("the last node keeps its records until the saved data is deleted", 2, async (sim) => {
     await addRestored(sim);
     await leave(sim, "pve2");
-    await followRefusal(sim, "pve1", await refusalOn(sim, "pve1"));
-    await leave(sim, "pve1");
+    expect((await refusalOn(sim, "pve1")).likely).toEndWith("former states of guest 100");
+    await leave(sim, "pve1", { acceptRisk: ["saved-data"] });
     await purge(sim, "pve1");
     expect(volumesOn(sim, "pve1")).toEqual(["vm-100-disk-0"]);
   });
+
+  if (storage === "thin")
+    it("the plan names the lost snapshots once for all guests", 2, async (sim) => {
+      for (const id of ["101", "103"]) await sim.addGuest(id, { replicas: ["pve2"] });
+      await set(sim, RESTORE_POINTS, "keep-daily=7");
+      await days(sim, 1);
+      await leave(sim, "pve1", { dryRun: true });
+      expect(sim.output.join("\n")).toContain(
+        "deletes the restore points and sync snapshots of guests 101, 103. ",
+      );
+    });
 
   for (const by of ["leave", "apt"])
     it(`${by} names what a node without contact has kept, with commands that work`, 2, async (sim) => {

@@ -3,6 +3,7 @@ import type { Cluster } from "../../../../src/cluster/cluster.ts";
 import type { Ui } from "../../../../src/host/ui.ts";
 import { leaveCluster } from "../../../../src/membership/leave/leave.ts";
 import { MASTER_CONF } from "../../../sim/database.ts";
+import { splitCorosync } from "../../../sim/programs/cluster-split.ts";
 import { type Simulator, simulate } from "../../../sim/simulator.ts";
 import { failoverFrom } from "../../migrate/simulated.ts";
 import { addKeysAndNames, confirmsAfter, expectInOrder, expectRefusal } from "../simulated.ts";
@@ -79,8 +80,8 @@ describe("leave refuses", () => {
       await accepted(sim, "away");
     }));
 
-  test("while a failover involves this node", () =>
-    simulate({}, (sim) => {
+  test("to delete the notice of a failover without quorum, but only then", () =>
+    simulate({}, async (sim) => {
       const lists = { pools: [], jobs: [], kept: [] };
       const failover = {
         guest: "100",
@@ -98,7 +99,11 @@ describe("leave refuses", () => {
           "/etc/pve/tailmox-takeovers.json",
           JSON.stringify({ schemaVersion: 1, takeovers: [failover], rehearsals: [] }),
         );
-      return refused(sim, /still has a notice about guest 100/);
+      await sim.run("pve2", leave({ dryRun: true }));
+      expect(sim.output).toContain("delete the entry 100-19700101-000000, which has no data");
+      splitCorosync(sim, ["pve2"], ["pve1", "pve3"]);
+      for (const node of sim.nodes) node.expectedVotes = undefined;
+      await refused(sim, /the cluster still has changes from guest 100/);
     }));
 
   test("while it receives the unreplicated changes of one of its guests", () =>
