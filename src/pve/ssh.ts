@@ -1,5 +1,5 @@
 import { UserError } from "../errors.ts";
-import { lastLines } from "../format.ts";
+import { lastLines, listed } from "../format.ts";
 import type { Host, HostKey, Reader } from "../host/host.ts";
 import { presentedHostKey, unreached } from "../host/ssh.ts";
 import { trim, unix } from "../host/unix-text.ts";
@@ -80,15 +80,24 @@ export function allReached<Node extends Host>(
   return hosts;
 }
 
-/** The advice depends on the cause: `pvecm updatecerts` repairs keys, but does not help a node that is powered off. */
+/** Whether ssh has failed at a key. `pvecm updatecerts` repairs only that, and does not help a node that is powered off. */
+export function isKeyFailure(stderr: string): boolean {
+  return /Permission denied|host key/i.test(stderr);
+}
+
 export function loginError(failures: ReadonlyMap<string, NotReached>): UserError {
   const [[name, failure] = []] = failures;
-  if (name && failure && failures.size === 1 && !/Permission denied|host key/i.test(failure.stderr)) {
+  const withBadKeys = [...failures].flatMap(([name, { stderr }]) => (isKeyFailure(stderr) ? name : []));
+  if (name && failure && failures.size === 1 && withBadKeys.length === 0) {
     return unreached(name, failure.stderr || "it is powered off, or its internet connection is down");
   }
   const list = [...failures].map(([name, { why }]) => `${name} (${why})`).join(", ");
-  return new UserError("E_MEMBER_UNREACHED", `cannot log in to ${list}`, {
-    likely: "the node is offline, or root SSH between the nodes does not work",
-    fix: "run pvecm updatecerts on this node and on each unreachable node, then try again. If that does not help, tailmox doctor on that node checks its sshd",
-  });
+  const advice =
+    withBadKeys.length === 0
+      ? { likely: "they are powered off, or their internet connection is down", fix: "tailmox status" }
+      : {
+          likely: "root SSH between the nodes does not work",
+          fix: `run pvecm updatecerts on this node and on ${listed(withBadKeys)}, then try again. If that does not help, tailmox doctor on that node checks its sshd`,
+        };
+  return new UserError("E_MEMBER_UNREACHED", `cannot log in to ${list}`, advice);
 }

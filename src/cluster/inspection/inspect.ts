@@ -6,7 +6,7 @@ import { presentedHostKey } from "../../host/ssh.ts";
 import { linkAddress, parseCorosyncConf } from "../../pve/corosync/conf.ts";
 import { LOCAL_CONF } from "../../pve/corosync/files.ts";
 import { readNodeName } from "../../pve/node.ts";
-import { connect, knownHostsFile, parseKnownHost } from "../../pve/ssh.ts";
+import { connect, isKeyFailure, knownHostsFile, parseKnownHost } from "../../pve/ssh.ts";
 import { sameName } from "../../pve/types.ts";
 import { parseStatus } from "../../tailnet/cli/tailnet.ts";
 import { parseRemovedNode, REMOVED_PROBES } from "../removed-node.ts";
@@ -124,6 +124,7 @@ async function askNode(
   const answers = (isBusy ? await gather({ run }, probes, BUSY_MS) : undefined) ?? first;
   if (answers) return { shell, facts: answered(member, answers) };
   if (sshError.includes("Permission denied")) return unanswered(member, "shut out");
+  if (isKeyFailure(sshError)) return { facts: { ...unreached().facts, hasUnknownHostKey: true } };
   // The kernel of an overloaded node accepts the connection long before its sshd gets to run.
   if (sshError.includes("timed out during banner exchange")) return unanswered(member, "late");
   if (sshError.includes("connect to host")) return unreached();

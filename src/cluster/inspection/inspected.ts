@@ -61,6 +61,8 @@ export interface InspectedNode {
    * /etc/pve, so this is how a hanging /etc/pve looks from another node (docs/dev/facts/proxmox.md#a-hanging-etcpve).
    */
   readonly loginStalls?: boolean;
+  /** Whether this node's ssh has refused the host key that the node presents. */
+  readonly hasUnknownHostKey?: boolean;
   /** Whether some of the node's answers did not arrive in time. */
   readonly isPartial?: boolean;
   /** The age of the oldest answer that can change within minutes. It is 0 in a fresh inspection (src/health/age.ts). */

@@ -251,7 +251,7 @@ function noShell({ members }: InspectedCluster): Finding[] {
   const here = members.find((member) => member.here);
   return members
     .filter(({ silent }) => silent === "refused" || silent === "shut out")
-    .map(({ id, name, address, silent }): Finding => {
+    .map(({ id, name, address, silent, hasUnknownHostKey }): Finding => {
       const common = {
         id: "no-shell",
         level: "broken",
@@ -262,19 +262,25 @@ function noShell({ members }: InspectedCluster): Finding[] {
         here?.firewall.cluster.enabled && inTailnetRange(address)
           ? `run tailmox up on ${here.name}, which adds any rules that the Proxmox firewall of ${name} lacks. Otherwise, `
           : "";
-      // corosync goes on counting a node for some seconds after its power has failed. New keys would not help then.
-      if (silent === "refused" && here?.echoes.get(id)?.rttMs.length === 0)
+      // corosync goes on counting a node for some seconds after its power has failed, and the first pings may still have
+      // been answered. New keys help only if a key was refused.
+      if (silent === "refused" && !hasUnknownHostKey) {
+        const [what, next] =
+          here?.echoes.get(id)?.rttMs.length === 0
+            ? ["answers neither SSH nor pings", `check the connection: tailmox check ${name}`]
+            : ["does not answer SSH", `run on ${name}: tailmox doctor`];
         return {
           ...common,
-          what: `${name} answers neither SSH nor pings, and may have failed just now`,
-          fix: `run tailmox status again in half a minute. If it shows the same, ${firewall}check the connection: tailmox check ${name}`,
+          what: `${name} ${what}, and may have failed just now`,
+          fix: `run tailmox status again in half a minute. If it shows the same, ${firewall}${next}`,
         };
+      }
       return {
         ...common,
         what: `root cannot log in to ${name} over SSH`,
         // Root's keys are in /etc/pve: while that is away or hangs, nobody gets in.
         fix:
-          `${firewall}on ${name}: tailmox doctor; if it finds nothing: pvecm updatecerts. ` +
+          `on ${name}: tailmox doctor; if it finds nothing: pvecm updatecerts. ` +
           `Then test from another node: ssh -o HostKeyAlias=${name} root@${address} true`,
       };
     });

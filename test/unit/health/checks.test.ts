@@ -106,8 +106,8 @@ test("a failed SSH login points to the firewall if that is enabled", () => {
     const firewall = { cluster: parseFirewall(cluster), host: parseFirewall("") };
     return find({ pve1: { firewall }, pve2: { silent: "refused" } }).find(({ id }) => id === "no-shell")?.fix;
   };
-  expect(fixWith("[OPTIONS]\nenable: 1\n")).toMatch(/tailmox up on pve1.*pvecm updatecerts/);
-  expect(fixWith("")).toStartWith("on pve2: tailmox doctor");
+  expect(fixWith("[OPTIONS]\nenable: 1\n")).toMatch(/tailmox up on pve1.*on pve2: tailmox doctor/);
+  expect(fixWith("")).not.toContain("tailmox up");
 });
 
 test("a node that corosync still counts after a power failure gets no advice about its keys", () => {
@@ -116,7 +116,7 @@ test("a node that corosync still counts after a power failure gets no advice abo
       ({ id }) => id === "no-shell",
     )?.fix;
   expect(fixWith("refused")).toMatch(/^run tailmox status again.*: tailmox check pve2$/);
-  expect(fixWith("refused", 20)).toContain("pvecm updatecerts");
+  expect(fixWith("refused", 20)).toMatch(/^run tailmox status again.*on pve2: tailmox doctor$/);
   expect(fixWith("shut out")).toContain("pvecm updatecerts");
 });
 

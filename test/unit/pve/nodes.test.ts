@@ -83,6 +83,11 @@ describe("logging in to a node", () => {
     );
     expect(await cluster.tryNode("pve2")).toMatchObject({ kind: "not reached", stderr: DENIED });
   });
+
+  test("advises no new keys if a site with several nodes has lost its power", async () => {
+    const { cluster } = open({ sshErrors: { pve1: TIMED_OUT, pve2: TIMED_OUT } });
+    await expect(cluster.nodes(["pve1", "pve2"])).rejects.toMatchObject({ fix: "tailmox status" });
+  });
 });
 
 describe("the cluster-wide lock", () => {
