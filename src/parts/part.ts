@@ -24,6 +24,8 @@ export interface Part {
   readonly isLocal?: true;
   /** The settings whose change makes `tailmox config` run this part at once. */
   readonly settings?: readonly Setting[];
+  /** The IDs of the parts that can settle this part's problems. While it has any, asking for one of those runs it too. */
+  readonly settledBy?: readonly string[];
   /** While the owner has masked one of these units, its steps run only if a command asks for this part. */
   readonly units?: readonly string[];
   /**

@@ -32,7 +32,12 @@ export function listLines(
   const fixable = rows.filter(({ guest }) => !excluded.includes(guest));
   const table = [
     { cells: ["guest", "node", "replica", "last sync", "history"], verdict: "if its node fails", notes: [] },
-    ...rows.flatMap((row) => tableRows(row, nowMs, fixable.includes(row) ? fates.get(row.guest) : undefined)),
+    ...rows.flatMap((row) =>
+      tableRows(row, nowMs, [
+        ...(fixable.includes(row) ? [...siteNotes(row, fates.get(row.guest)), ...lackNotes(row)] : []),
+        ...notesOf(row, nowMs),
+      ]),
+    ),
   ];
   // A cluster without restore points needs no column for them.
   const hasHistory = rows.some(({ history }) => typeof history?.days === "number");
@@ -58,7 +63,7 @@ export function listLines(
 }
 
 /** A guest takes one row for each replica. */
-function tableRows(row: GuestRow, nowMs: number, fate: GuestFate | undefined) {
+function tableRows(row: GuestRow, nowMs: number, notes: readonly string[]) {
   const { guest, name, node, replicas, firstCopies: syncs, history } = row;
   const targets = [...new Set([...replicas.map(({ place }) => place), ...syncs.map(({ target }) => target)])];
   return (targets.length > 0 ? targets : ["-"]).map((target, index, all) => {
@@ -71,7 +76,7 @@ function tableRows(row: GuestRow, nowMs: number, fate: GuestFate | undefined) {
           ? [`${guest} ${name ?? ""}`.slice(0, 24), node, target, age, history ? historyCell(history) : "-"]
           : ["", "", target, age, ""],
       verdict: index === 0 ? verdictOf(row) : "",
-      notes: index === all.length - 1 ? [...siteNotes(row, fate), ...notesOf(row, nowMs)] : [],
+      notes: index === all.length - 1 ? notes : [],
     };
   });
 }
@@ -96,10 +101,7 @@ function siteNotes(
   return [`if its site fails: ${fate.text}${fixes.size > 0 ? `. Fix: ${[...fixes].join("; ")}` : ""}`];
 }
 
-function notesOf(
-  { guest, protection, replicas, firstCopies: syncs, backup, history }: GuestRow,
-  nowMs: number,
-): string[] {
+function lackNotes({ guest, protection, firstCopies: syncs }: GuestRow): string[] {
   const lacks =
     protection?.verdict === "unprotected" && !awaitedSync(syncs, guest) ? protection.obstacles : [];
   const reasons = [
@@ -107,10 +109,16 @@ function notesOf(
     ...lacks.filter(({ code }) => code !== "no-replica"),
     ...(protection?.adjustments.filter(({ risky }) => risky) ?? []),
   ];
+  return [...new Set(reasons.map(({ why }) => why))];
+}
+
+function notesOf(
+  { protection, replicas, firstCopies: syncs, backup, history }: GuestRow,
+  nowMs: number,
+): string[] {
   const where = backup?.place ? ` on ${backup.place}` : "";
   return [
     ...syncs.map(({ target, words }) => `${target}: initial sync, ${words}`),
-    ...new Set(reasons.map(({ why }) => why)),
     ...cardsOf(protection).flatMap(({ card, kind, address, why }) => {
       if (why !== null) return `!! NOT REACHABLE there: ${why}`;
       if (kind === "offsite") return `${card} stays reachable as ${address}`;

@@ -42,7 +42,8 @@ export async function applySettings(
   options: ApplyOptions = {},
   all: readonly Part[] = PARTS,
 ): Promise<Applied> {
-  const isChosen = ({ id }: { readonly id: string }) => options.parts?.includes(id) ?? true;
+  const chosen = options.parts && (await withSettled(cluster.here, options.parts, all));
+  const isChosen = ({ id }: { readonly id: string }) => chosen?.includes(id) ?? true;
   const run: Run = { cluster, node: await cluster.ownName(), options };
   const parts: PartReport[] = [];
   let follows = options.parts !== undefined;
@@ -53,6 +54,14 @@ export async function applySettings(
   }
   if (!options.compare) await record(cluster.here, parts, isChosen);
   return { parts };
+}
+
+/** Adds the parts whose problems may end with this run. `status` would otherwise show those until the timer's next one. */
+async function withSettled(here: Host, ids: readonly string[], all: readonly Part[]): Promise<string[]> {
+  const settled = all.filter(({ settledBy }) => settledBy?.some((id) => ids.includes(id)));
+  const text = settled.length > 0 ? await here.text(APPLIED_STATE.path) : undefined;
+  const reported = (usableState(APPLIED_STATE, text)?.parts ?? []).map(({ id }) => id);
+  return [...ids, ...settled.map(({ id }) => id).filter((id) => reported.includes(id))];
 }
 
 interface Run {

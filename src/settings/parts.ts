@@ -87,7 +87,7 @@ export const PARTS: readonly Part[] = [
   backupJobsPart,
 
   // Replication.
-  replicationPart,
+  { ...replicationPart, settledBy: [backupCopiesPart.id] },
   replacedDisksPart,
   transferLimitPart,
   { ...backupCopiesPart, units: [COPIES_UNIT] },

@@ -208,11 +208,14 @@ function judge(one: Case): Judgement {
   const fixes = fixesOf(assessment);
   if (verdict === "unprotected") {
     const near = one.ofNode();
-    if (near && survives(verdictOf(near)))
-      return { state: "same-site", detail: `it starts on ${near.node}, unless the whole site fails`, fixes };
-    return hasNoReplicaTag(guest)
-      ? { state: "excluded", detail: "its tag keeps it from being replicated" }
-      : { state: "unprotected", detail, fixes };
+    const onSite =
+      near && survives(verdictOf(near)) && `it starts on ${near.node}, unless the whole site fails`;
+    if (hasNoReplicaTag(guest))
+      return {
+        state: "excluded",
+        detail: `its tag keeps it from being replicated${onSite ? `; ${onSite}` : ""}`,
+      };
+    return onSite ? { state: "same-site", detail: onSite, fixes } : { state: "unprotected", detail, fixes };
   }
   if (verdict === "blocked") return { state: "blocked", detail, fixes };
   if (one.unreachable.includes(guest.home) && assessment.source.kind !== "none")

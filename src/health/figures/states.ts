@@ -13,7 +13,7 @@
  * - "same-site": it survives the loss of its node, but not that of its site
  * - "unknown": a node did not answer, or the guest is too new to have been checked
  * - "first-sync": its initial sync or its first backup is under way or planned
- * - "excluded": it is unprotected, and the owner has asked for that with a tag
+ * - "excluded": it is unprotected, or protected only within its site, and the owner has asked for that with a tag
  * - "by-name": it can start, but only if the owner names it, because it is off or is a router
  * - "protected": the plain `tailmox failover` starts it, with recent data, and without only what its owner has chosen
  */

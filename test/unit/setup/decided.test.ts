@@ -6,7 +6,8 @@ import { readReplicaList } from "../../../src/replication/list.ts";
 import { listLines } from "../../../src/replication/list-lines.ts";
 import { DEFAULT_STORAGES, type Home } from "../../sim/homes.ts";
 import { configOn } from "../../sim/programs/guests.ts";
-import type { Simulator } from "../../sim/simulator.ts";
+import { type Simulator, simulate } from "../../sim/simulator.ts";
+import { statusOn } from "../health/figures/stories.ts";
 import { afterSetup, passNight } from "./home-story.ts";
 import { owner, runSetup } from "./simulated.ts";
 
@@ -32,13 +33,21 @@ test("a guest with the tag tailmox-no-replica is not told to replicate, or warne
     const { guests: rows, sites, figures } = await sim.run("pve1", readReplicaList);
     const list = listLines(rows, sim.clock.now(), sites, figures).join("\n");
     expect(list).toContain("excluded by their tags");
-    expect(list).not.toContain("Fix");
+    expect(list).not.toMatch(/Fix|neither ZFS nor LVM-thin/);
   });
 });
 
+test("the tag also settles a guest that survives only the loss of its node, which does not count as protected", () =>
+  simulate({ namedSites: { home: ["pve1", "pve2"], parents: ["pve3"] } }, async (sim) => {
+    await sim.addGuest("100", { replicas: ["pve2"], config: "tags: tailmox-no-replica\n" });
+    const { figures, text } = await statusOn(sim, "pve1");
+    expect(figures?.guests).toMatchObject([{ state: "excluded", level: "advice", fixes: [] }]);
+    expect(text).toMatch(/^0 of 1 guest is protected.* it starts on pve2, unless the whole site fails/);
+  }));
+
 test("a guest whose move was declined and whose backup was accepted is no finding, and setup can still move it", () =>
   afterSetup(homeWith({ 101: ON_HDD }), async ({ sim }) => {
-    await sim.applySettings();
+    // The owner looks right after setup, before the timer has run.
     expect(await findingsAboutGuests(sim)).toEqual([]);
     await passNight(sim);
     expect(await findingsAboutGuests(sim)).toEqual([]);
