@@ -194,7 +194,7 @@ const BY_TOPIC = {
     ],
     E_DIRECTORY: [4, "A directory of a guest is missing, or cannot be mirrored or brought back as it is."],
     E_COPY_DISK: [4, "The removable disk for seeding cannot be used."],
-    E_COPY_FAILED: [5, "The initial sync, a ZFS command, or the handover to Proxmox's replication failed."],
+    E_COPY_FAILED: [5, "A sync, a ZFS command, or the handover to Proxmox's replication failed."],
   },
   "failover-cases": {
     E_NODE_ALIVE: [

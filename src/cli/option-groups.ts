@@ -33,7 +33,7 @@ export const OPTION_GROUPS: Readonly<Record<string, Groups>> = {
   status: { [MAIN]: "--watch" },
   doctor: { [MAIN]: "--fix --space --dismiss", [OTHER]: "--wait" },
   replicate: {
-    [MAIN]: "--auto --all --rate --window --schedule",
+    [MAIN]: "--auto --all --now --rate --window --schedule",
     "Carry the initial sync on a disk": "--seed-to --seed-from",
     "Data that stays at home": "--leave-out",
     "Stop replicating": "--remove --keep",

@@ -15,15 +15,18 @@ import {
 import type { Cluster } from "../cluster/cluster.ts";
 import { resolveGuests, resolveNode } from "../cluster/names.ts";
 import { replicateDirectory } from "../directories/commands.ts";
-import { UserError } from "../errors.ts";
+import { mirrorSteps } from "../directories/now.ts";
+import { combined, UserError } from "../errors.ts";
 import { formatGuests, wrap } from "../format.ts";
 import { clock } from "../host/clock.ts";
 import { quote } from "../host/ssh.ts";
+import { applySteps, type Step } from "../host/step.ts";
 import type { Ui } from "../host/ui.ts";
 import { DEFAULT_SCHEDULE } from "../pve/replication/jobs.ts";
 import { leaveOut } from "../replication/leave-out.ts";
 import { readReplicaList } from "../replication/list.ts";
 import { listLines } from "../replication/list-lines.ts";
+import { findReplicas, syncStep } from "../replication/now.ts";
 import {
   type Applied,
   importSeed,
@@ -42,6 +45,7 @@ const folder = z
 const replicateFlags = {
   all: ["--all", "instead of VMIDs: all guests that are not on NODE"],
   auto: ["--auto", "replicate all present and future guests to another site"],
+  now: ["--now", "sync the replicas of the VMIDs now, and wait for the result"],
   only: [
     "--window <HOURS>",
     "run the initial sync only during these hours, such as 23:00-07:00",
@@ -88,6 +92,9 @@ LVM-thin. Replication is not a backup: deletions are replicated as well.
 Without arguments, it lists for each guest whether it would start on another
 node if its own failed, from which data, and without what.
 
+--now syncs the guests' replicas and mirrored directories, or only those on
+NODE, and waits. It asks nothing, and exits with 0 only if all are up to date.
+
 A guest that lacks data at the other site is not protected until you choose
 that with --leave-out. The choice does not cover data that you add later. Add
 --remove to withdraw it.
@@ -99,13 +106,14 @@ every hour. It also takes --leave-out, or --remove to delete its mirror.
 tailmox-no-replica. To turn it off: tailmox config set replicate-auto off
 
 --rate also limits the later runs, but on ZFS, Proxmox raises a limit below
-8 Mbit/s to that value. On LVM-thin, repeating the command runs the job now.
+8 Mbit/s to that value.
 More: tailmox help replication
 
 Examples:
   tailmox replicate
   tailmox replicate --auto --rate 20mbit
   tailmox replicate 100 104 pve2
+  tailmox replicate --now 100
   tailmox replicate --all pve2 --window 23:00-07:00
   tailmox replicate 104 pve2 --seed-to /mnt/usb
   tailmox replicate --seed-from /mnt/usb
@@ -127,6 +135,7 @@ const MODES = {
   fromDisk: ["fromDisk"],
   leaveOut: ["leaveOut", "stop"],
   stop: ["stop", "keep", "all"],
+  now: ["now", "all"],
   auto: ["auto", "only", "limitMbit", "schedule"],
   start: ["all", "only", "limitMbit", "schedule", "byDisk"],
 } as const;
@@ -137,7 +146,8 @@ function modeOf(flags: ReplicateFlags, args: readonly string[]): keyof typeof MO
     .flat()
     .filter((name) => flags[name] || flags[name] === null);
   if (given.length + args.length === 0) return "list";
-  const mode = (["fromDisk", "auto", "leaveOut", "stop"] as const).find((name) => flags[name]) ?? "start";
+  const mode =
+    (["fromDisk", "auto", "now", "leaveOut", "stop"] as const).find((name) => flags[name]) ?? "start";
   const word = (name: (typeof given)[number]) => replicateFlags[name][0].split(" ")[0];
   const stray = given.find((name) => !MODES[mode].some((one) => one === name));
   if (stray)
@@ -149,6 +159,8 @@ function modeOf(flags: ReplicateFlags, args: readonly string[]): keyof typeof MO
       throw usage("a directory is given alone, or with --leave-out or --remove");
   } else if (mode === "leaveOut") {
     if (args.length === 0) throw usage("--leave-out needs one or more VMIDs");
+  } else if (mode === "now") {
+    if (flags.all ? args.length > 1 : args.length === 0) throw usage("--now needs either VMIDs or --all");
   } else if (mode !== "start" && mode !== "stop") {
     if (args.length > 0) throw usage(`${word(mode)} takes no VMID or node`);
   } else if (flags.all ? args.length !== 1 : args.length < 2) {
@@ -183,6 +195,7 @@ async function change(
 ): Promise<Done> {
   const cluster = await openOwnCluster(context);
   if (args[0]?.startsWith("/")) return changeDirectory(cluster, args[0], flags, context);
+  if (flags.now) return syncNow(cluster, args, flags, context);
   if (flags.leaveOut) {
     const request = { ...flags, command: typedCommand(), guests: await resolveGuests(cluster.here, args) };
     const applied = await leaveOut(cluster, request, context);
@@ -219,6 +232,40 @@ async function change(
     ...(unprotected.length > 0 ? wrap(warning, "", "   ") : []),
   ];
   return { outcome, result: { outcome, ...details }, lines: ["", ...lines] };
+}
+
+/** It asks nothing, because the schedule would do the same. A sync that fails does not keep the others from running. */
+async function syncNow(
+  cluster: Cluster,
+  args: readonly string[],
+  flags: ReplicateFlags,
+  ui: Ui,
+): Promise<Done> {
+  const last = await resolveNode(cluster.here, args.at(-1) ?? "");
+  const hasTarget = flags.all
+    ? args.length > 0
+    : args.length > 1 && (await cluster.config()).members.has(last);
+  const guests = flags.all ? "all" : await resolveGuests(cluster.here, hasTarget ? args.slice(0, -1) : args);
+  const replicas = await findReplicas(cluster, { guests, target: hasTarget ? last : undefined });
+  const steps = [...replicas.map((one) => syncStep(cluster, one)), ...(await mirrorSteps(cluster, replicas))];
+  if (flags.dryRun) {
+    ui.progress.plan({ title: "Plan", steps, losses: [] });
+    return { outcome: "dry run", result: { outcome: "dry run" }, lines: ["", DRY_RUN] };
+  }
+  const errors: UserError[] = [];
+  const tolerant = (step: Step): Step => ({
+    ...step,
+    do: (host, onProgress) =>
+      step.do(host, onProgress).catch((error: unknown) => {
+        if (!(error instanceof UserError) || error.code === "E_INTERRUPTED") throw error;
+        errors.push(error);
+        return { warning: "failed" };
+      }),
+  });
+  await applySteps(cluster.here, steps.map(tolerant), ui.progress);
+  const [first, ...more] = errors;
+  const outcome = first ? "failed" : "synced";
+  return { outcome, result: { outcome }, lines: [], failure: first && combined(first, ...more) };
 }
 
 async function changeDirectory(cluster: Cluster, path: string, flags: ReplicateFlags, ui: Ui): Promise<Done> {

@@ -151,7 +151,7 @@ function problemsOf(mirror: Wanted): Problem[] {
   return problems;
 }
 
-function fixFor({ code }: MirrorObstacle, path: string, node: string, target: string): string {
+export function fixFor({ code }: MirrorObstacle, path: string, node: string, target: string): string {
   const [retry, leaveOut] = [
     `tailmox replicate ${path}`,
     `To do without it: tailmox replicate --leave-out ${path}`,

@@ -3,6 +3,7 @@ import { clock } from "../host/clock.ts";
 import { assertNotStopped } from "../host/interrupt.ts";
 import type { ClusterConfig } from "../pve/nodes.ts";
 import { jobsOf, kindOfJob } from "../pve/replication/jobs.ts";
+import { isBehindOtherJob } from "../pve/replication/replication.ts";
 import { driver } from "../storage/disks.ts";
 import type { Work } from "./context.ts";
 
@@ -39,7 +40,7 @@ export async function replicate({ cluster, waitMs, onProgress }: Work, id: strin
       return await driver.sync(cluster, await cluster.node(job.source), id);
     } catch (error) {
       if (!(error instanceof UserError)) throw error;
-      const isLocked = /can't lock file/.test(error.likely);
+      const isLocked = isBehindOtherJob(error);
       if (!isLocked) firstFailureMs ??= clock.monotonic();
       const deadlineMs = isLocked ? beganMs + Math.max(waitMs, RETRY_MS) : (firstFailureMs ?? 0) + RETRY_MS;
       if (clock.monotonic() >= deadlineMs) {

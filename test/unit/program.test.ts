@@ -32,6 +32,8 @@ describe("tailmox", () => {
     [["replicate", "100"], "followed by the node"],
     [["replicate", "--auto", "pve2"], "--auto takes no VMID or node"],
     [["replicate", "--auto", "--remove"], "--remove cannot be combined with --auto"],
+    [["replicate", "--now"], "--now needs either VMIDs or --all"],
+    [["replicate", "--now", "100", "--remove"], "--remove cannot be combined with --now"],
     [["replicate", "100", "pve2", "--keep"], "--keep needs --remove"],
     [
       ["replicate", "100", "pve2", "--schedule", "8-17:00"],

@@ -91,7 +91,7 @@ export interface JobSettings {
   readonly limitMbit?: number | undefined;
 }
 
-const RUN_MS = 12 * 3_600_000;
+export const RUN_MS = 12 * 3_600_000;
 /** `zfs` never exits with this status. */
 const IS_TAKEN = 75;
 const LOCKS = "/var/lock/pve-manager";
@@ -234,6 +234,11 @@ export function openReplication(nodes: Nodes): Replication {
       return changeStorage(node, ["sh", "-c", script, "tailmox", ...imports]);
     },
   };
+}
+
+/** Whether `run` has given up on a lock of Proxmox, which runs one job of a node at a time. */
+export function isBehindOtherJob(error: unknown): boolean {
+  return error instanceof UserError && /can't lock file/.test(error.likely);
 }
 
 /** The options of `pvesr update` for these settings. Proxmox counts the rate in MB/s. */
