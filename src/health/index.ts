@@ -10,7 +10,7 @@
  */
 
 export { needsTailnetForQuorum } from "./checks/reboot.ts";
-export { diagnose } from "./diagnose.ts";
+export { causeOf, diagnose } from "./diagnose.ts";
 export { outageCommands } from "./figures/commands.ts";
 export { figuresOf, prospectsOn } from "./figures/figures.ts";
 export { verdictLines } from "./figures/lines.ts";
@@ -36,3 +36,4 @@ export {
   siteLines,
   sitesReport,
 } from "./site-loss.ts";
+export { formatTransfer } from "./transfers.ts";

@@ -12,6 +12,7 @@ import listTailmoxVersions from "./scripts/list-own-versions.sh" with { type: "t
 import listRebootReasons from "./scripts/list-reboot-reasons.sh" with { type: "text" };
 import listReplicatedLvs from "./scripts/list-replicated-lvs.sh" with { type: "text" };
 import listUpdates from "./scripts/list-updates.sh" with { type: "text" };
+import listZfsRuns from "./scripts/list-zfs-runs.pl" with { type: "text" };
 import measureStream from "./scripts/measure-stream.pl" with { type: "text" };
 import noQuorum from "./scripts/no-quorum.pl" with { type: "text" };
 import readClockError from "./scripts/read-clock-error.pl" with { type: "text" };
@@ -56,6 +57,9 @@ export const READ_WEB_CERTIFICATE = ["sh", "-c", readWebCertificate] as const;
 
 /** Prints each VM and container that runs on this host, with the node that has its configuration. */
 export const LIST_GUEST_PROCESSES = ["perl", "-e", listGuestProcesses, "--"] as const;
+
+/** Prints the processes of Proxmox's replication runs, and how much each run has sent. */
+export const LIST_ZFS_RUNS = ["perl", "-e", listZfsRuns, "--"] as const;
 
 /** Prints the kernels that were installed since this host booted, and the packages that have asked for a reboot. */
 export const LIST_REBOOT_REASONS = ["sh", "-c", listRebootReasons] as const;

@@ -72,7 +72,7 @@ const OFTEN = [
   ...["conf", "masterConf", "members", "group", "pmxcfs", "tailnet", "copies", "copyJobs", "upgrade"],
   ...["ha", "haNote", "spareHosts", "lanRecord", "firstCopies", "takeovers", "scheduledTests"],
   ...["giveWay", "holds", "holdErrors", "networkTable", "qdeviceRecord", "settings", "tickets"],
-  "fileSystems",
+  ...["fileSystems", "zfsRuns"],
 ];
 
 function partOf(probe: string): Part {

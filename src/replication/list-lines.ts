@@ -4,6 +4,7 @@ import { formatAgo } from "../ages.ts";
 import { alignColumns, counted, wrap } from "../format.ts";
 import {
   type Figures,
+  formatTransfer,
   type GuestFate,
   type SitesReport,
   siteLines,
@@ -30,11 +31,19 @@ export function listLines(
   // The owner has decided that these get no replica, so there is nothing to fix.
   const excluded = figures?.guests?.flatMap(({ guest, state }) => (state === "excluded" ? guest : [])) ?? [];
   const fixable = rows.filter(({ guest }) => !excluded.includes(guest));
+  // The rows have the initial syncs, including the cancelled ones.
+  const transfers = new Map(
+    figures?.guests?.map(({ guest, transfer }) => [
+      guest,
+      transfer && transfer.kind !== "initial-sync" ? [formatTransfer(transfer)] : [],
+    ]),
+  );
   const table = [
     { cells: ["guest", "node", "replica", "last sync", "history"], verdict: "if its node fails", notes: [] },
     ...rows.flatMap((row) =>
       tableRows(row, nowMs, [
         ...(fixable.includes(row) ? [...siteNotes(row, fates.get(row.guest)), ...lackNotes(row)] : []),
+        ...(transfers.get(row.guest) ?? []),
         ...notesOf(row, nowMs),
       ]),
     ),
@@ -124,12 +133,8 @@ function notesOf(
       if (kind === "offsite") return `${card} stays reachable as ${address}`;
       return kind === "home" ? `${card} stays on its LAN` : [];
     }),
-    ...replicas.flatMap(({ place, job, enabled, failed, paused, outOfSpace }) => [
-      ...(failed
-        ? [
-            `!! the last run of job ${job} to ${place} failed${outOfSpace ? `: ${outOfSpace} ran out of space` : ""}`,
-          ]
-        : []),
+    ...replicas.flatMap(({ place, job, enabled, failed, paused, outOfSpace, error }) => [
+      ...(failed ? [failure(job, place, outOfSpace ? `${outOfSpace} ran out of space` : error)] : []),
       ...(paused ? [`job ${job} is paused until the unreplicated changes on ${place} are saved`] : []),
       ...(enabled || paused || syncs.some(({ target }) => target === place)
         ? []
@@ -142,6 +147,10 @@ function notesOf(
       : []),
     ...(protection?.remarks ?? []).map((remark) => `!! ${remark}`),
   ];
+}
+
+function failure(job: string, target: string, reason: string | undefined): string {
+  return `!! the last run of job ${job} to ${target} failed${reason ? `: ${reason}` : ""}`;
 }
 
 /** What becomes of the cards of a guest that starts. */
@@ -181,7 +190,12 @@ function fixes(rows: readonly GuestRow[], fixable: readonly GuestRow[]): string[
       problems.filter(({ code }) => (code === "no-replica") === is),
     );
     const texts = new Set(
-      [...syncs, ...(others ?? []), ...cardsOf(protection)].flatMap(({ fix }) => fix ?? []),
+      [
+        ...syncs,
+        ...replicas.filter(({ paused }) => !paused),
+        ...(others ?? []),
+        ...cardsOf(protection),
+      ].flatMap(({ fix }) => fix ?? []),
     );
     return [
       ...(unreplicated?.length ? [{ guest, target: protection?.node, fix: undefined }] : []),

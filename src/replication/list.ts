@@ -2,6 +2,7 @@
 
 import type { Cluster } from "../cluster/cluster.ts";
 import { readClusterFacts } from "../cluster/guests/cluster-facts.ts";
+import type { InspectedCluster } from "../cluster/inspection/inspected.ts";
 import { file } from "../cluster/inspection/node-probes.ts";
 import { failoverTarget } from "../cluster/sites/arguments.ts";
 import type { Absent } from "../cluster/sites/layout.ts";
@@ -9,6 +10,8 @@ import type { Sites } from "../cluster/sites/sites.ts";
 import { withNewServers } from "../cluster/storages/observe.ts";
 import {
   assessProtection,
+  causeOf,
+  diagnose,
   type Figures,
   figuresOf,
   type GuestFacts,
@@ -28,9 +31,10 @@ import { parseNodeFacts, ROOM_PROBES, readNodeFacts } from "../placement/node-fa
 import { isReplicated, volumesOf } from "../pve/guests/config.ts";
 import { type GuestSetup, readSetups } from "../pve/guests/guest.ts";
 import { isShared } from "../pve/guests/storage.ts";
-import { jobsOf } from "../pve/replication/jobs.ts";
+import { isSameReplica, jobsOf } from "../pve/replication/jobs.ts";
 import { nodeOutOfSpace, REPLICATION_STATE, SPACE_ERRORS_PROBE } from "../pve/replication/state.ts";
 import { THIN_STATES_PROBE } from "../pve/replication/thin-state.ts";
+import { guestsOf } from "../state/problem.ts";
 import { FAILOVERS_FILE, FAILOVERS_STATE } from "../state/records/failover-format.ts";
 import { isOpen } from "../state/records/failovers.ts";
 import { initialSyncs, QUEUE_FILE, type SyncProgress } from "../state/records/initial-syncs.ts";
@@ -69,6 +73,9 @@ interface Replica extends RecoveryPoint {
   readonly paused?: true;
   /** The node that had no space for the last run, if that is why it failed. */
   readonly outOfSpace?: string;
+  /** Why the last run has failed, and what `status` advises about that. */
+  readonly error?: string;
+  readonly fix?: string;
 }
 
 interface RecoveryPoint {
@@ -107,7 +114,34 @@ export async function readReplicaList(
     cluster.inspect({ withinMs: INSPECT_MS }),
   ]);
   const figures = inspection && figuresOf(inspection.facts, known, clock.now());
-  return { ...list, figures: figures ? { summary: figures.summary, guests: figures.guests } : null };
+  return {
+    ...list,
+    guests: inspection ? withFailures(list.guests, inspection.facts) : list.guests,
+    figures: figures ? { summary: figures.summary, guests: figures.guests } : null,
+  };
+}
+
+function withFailures(rows: GuestRow[], facts: InspectedCluster): GuestRow[] {
+  if (!rows.some(({ replicas }) => replicas.some(({ failed }) => failed))) return rows;
+  const findings = diagnose(facts);
+  return rows.map((row) => {
+    const { failedCopies = [] } = facts.members.find(({ name }) => name === row.node) ?? {};
+    const replicas = row.replicas.map((replica) => {
+      const { place: target } = replica;
+      const run = failedCopies.find((one) => isSameReplica(one, { guest: row.guest, target }));
+      if (!run || !replica.failed) return replica;
+      const own = findings.find(
+        (one) =>
+          one.id === "replication" && guestsOf(one).includes(row.guest) && one.dependsOn?.includes(target),
+      );
+      // Nothing can be done about the job while its target is away.
+      const fix = causeOf(target, findings)
+        ? `bring ${target} back online; tailmox status says how`
+        : own?.fix;
+      return { ...replica, ...(run.error && { error: run.error }), ...(fix && { fix }) };
+    });
+    return { ...row, replicas };
+  });
 }
 
 const INSPECT_MS = 8_000;

@@ -9,7 +9,7 @@ import type { GuestProcess } from "../../pve/guests/processes.ts";
 import type { QuorumStatus } from "../../pve/quorum.ts";
 import type { FutureJob } from "../../pve/replication/future-jobs.ts";
 import type { ReplicationJob } from "../../pve/replication/jobs.ts";
-import type { FailedCopy, JobState, LateCopy, UntriedJob } from "../../pve/replication/state.ts";
+import type { FailedCopy, JobState, LateCopy, UntriedJob, ZfsRun } from "../../pve/replication/state.ts";
 import type { Trend } from "../../space/trend.ts";
 import type { Applied } from "../../state/records/applied.ts";
 import type { Shaping } from "../../state/records/bandwidth.ts";
@@ -165,6 +165,7 @@ export interface InspectedNode {
   readonly initialSyncs?: readonly SyncProgress[];
   /** The transfers of tailmox that the node is sending. */
   readonly tickets?: readonly Ticket[];
+  readonly zfsRuns?: readonly ZfsRun[];
   /** The replication jobs of the cluster, and how the runs on this node went. */
   readonly replication?: { readonly jobs: readonly ReplicationJob[]; readonly states: readonly JobState[] };
   readonly untriedJobs?: readonly UntriedJob[];

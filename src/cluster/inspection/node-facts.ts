@@ -25,6 +25,7 @@ import {
   lateCopies,
   parseReplicationState,
   untriedJobs,
+  zfsRuns,
 } from "../../pve/replication/state.ts";
 import { daysLeft } from "../../pve/web-certificate.ts";
 import { trendsIn } from "../../space/trend.ts";
@@ -199,6 +200,7 @@ export function factsOf(
       thinPools: trendsIn(spaceSamples.thinPools, gathered.clockMs),
     },
     tickets: ticketsFrom(node.name, text("tickets"), text("uptime")),
+    zfsRuns: zfsRuns(text("copies") ?? "", text("zfsRuns") ?? "", jobs, gathered?.clockMs ?? 0),
     replication: { jobs, states: parseReplicationState(states) },
     initialSyncs: initialSyncs(text("firstCopies") ?? "", gathered?.clockMs ?? 0, upMs),
     lateCopies: gathered && lateCopies(states, jobsText, gathered.clockMs),

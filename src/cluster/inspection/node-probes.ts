@@ -1,7 +1,7 @@
 import { INTERFACES_PROBE } from "../../host/cabling.ts";
 import type { Probe } from "../../host/gather.ts";
 import { LAN_FALLBACK_FILE } from "../../host/lan-fallback-file.ts";
-import { LIST_GUEST_PROCESSES, TRY_PORTS } from "../../host/programs.ts";
+import { LIST_GUEST_PROCESSES, LIST_ZFS_RUNS, TRY_PORTS } from "../../host/programs.ts";
 import { FIND_LOST_LOG } from "../../host/pve-database.ts";
 import { type ConfNode, linkAddress } from "../../pve/corosync/conf.ts";
 import { AUTHKEY, LOCAL_CONF, MASTER_CONF } from "../../pve/corosync/files.ts";
@@ -120,6 +120,7 @@ const PROBES = {
   thinSamples: file(THIN_SAMPLES_STATE.path),
   thinCopies: THIN_STATES_PROBE,
   tickets: TICKETS_PROBE,
+  zfsRuns: { argv: LIST_ZFS_RUNS, seconds: 5 },
   rootKey: file("/root/.ssh/id_rsa.pub"),
   keysLetIn: file(CLUSTER_KEYS),
   ha: file(HA_RESOURCES),

@@ -13,6 +13,7 @@ import { syncUnit } from "../../pve/replication/thin-jobs.ts";
 import { propertiesOf } from "../../storage/properties.ts";
 import { asideName } from "../../storage-tools/volume-names.ts";
 import type { Check, Finding } from "../finding.ts";
+import { runningTransfers } from "../transfers.ts";
 import { restartPmxcfs, settingsOf } from "./configuration.ts";
 
 /** Checks what keeps guests and their data safe: the database of /etc/pve, replication, and HA. */
@@ -161,6 +162,12 @@ function waitingReplications(facts: InspectedCluster): Finding[] {
 
 /** The job is enabled and has not failed, but it did not run on schedule. */
 function lateReplications({ members }: InspectedCluster): Finding[] {
+  const ifRunning = (name: string, guest: string, target: string) => {
+    const home = members.find((one) => one.name === name);
+    return runningTransfers(home, guest).some(({ kind, to }) => kind === "sync" && to === target)
+      ? "wait for the sync that is running. If tailmox status shows no progress of it, "
+      : "";
+  };
   return members.flatMap(({ name, lateCopies: late = [] }) =>
     late
       .filter(({ isPostponed }) => !isPostponed)
@@ -176,15 +183,16 @@ function lateReplications({ members }: InspectedCluster): Finding[] {
         why: `If ${name} fails, all changes since then are lost. ${isQueued ? "It has much to send, and waits for the transfer of another guest." : repeats ? "Either a replication run is still sending or hangs, or the scheduler is not starting the jobs." : "This schedule does not repeat."}`,
         fix: isQueued
           ? `wait for that transfer to end. To see those that are under way, run on ${name}: systemctl list-units ${quote(syncUnit("*"))}`
-          : repeats && !propertiesOf(kindOfJob(job)).hasProxmoxJobs
-            ? `on ${name}: systemctl stop ${syncUnit(guest)}; tailmox replicate ${guest} ${target}`
-            : runAdvice(
-                members,
-                target,
-                repeats
-                  ? `on ${name}: systemctl restart pvescheduler; pvesr run --id ${job} --verbose`
-                  : `tailmox replicate ${guest} ${target} --schedule hourly`,
-              ),
+          : ifRunning(name, guest, target) +
+            (repeats && !propertiesOf(kindOfJob(job)).hasProxmoxJobs
+              ? `on ${name}: systemctl stop ${syncUnit(guest)}; tailmox replicate ${guest} ${target}`
+              : runAdvice(
+                  members,
+                  target,
+                  repeats
+                    ? `on ${name}: systemctl restart pvescheduler; pvesr run --id ${job} --verbose`
+                    : `tailmox replicate ${guest} ${target} --schedule hourly`,
+                )),
       })),
   );
 }

@@ -4,7 +4,7 @@ import { isFuture } from "../../ages.ts";
 import type { ClusterFacts } from "../../cluster/guests/cluster-facts.ts";
 import { failoversOf, type InspectedCluster } from "../../cluster/inspection/inspected.ts";
 import { hasNoReplicaTag } from "../../cluster/replicas/remembered.ts";
-import { listed, size } from "../../format.ts";
+import { listed } from "../../format.ts";
 import {
   type Assessment,
   dataTimeOf,
@@ -22,7 +22,6 @@ import { stepOf } from "../../replica-plan/plan.ts";
 import { whyOf } from "../../replica-plan/wording.ts";
 import { guestsOf } from "../../state/problem.ts";
 import { awaitedSync } from "../../state/records/initial-syncs.ts";
-import type { Ticket } from "../../state/records/tickets.ts";
 import { knownPoints } from "../../versions/known-points.ts";
 import { isCopyLate } from "../checks/backups.ts";
 import { strandedGuests } from "../checks/holds.ts";
@@ -31,6 +30,7 @@ import type { KnownGuests } from "../situation/guests.ts";
 import { missingNodes, namesOf } from "../situation/missing.ts";
 import type { LocatedGuest } from "../situation/schema.ts";
 import { lastTests } from "../test-failovers.ts";
+import { transferOf } from "../transfers.ts";
 import { adviceIn } from "./advice.ts";
 import type { FigureLevel, GuestFigures } from "./schema.ts";
 import type { GuestState } from "./states.ts";
@@ -119,7 +119,7 @@ export function guestFiguresOf(facts: InspectedCluster, known: KnownGuests, nowM
       lastTest: test
         ? { time: Math.floor(test.atMs / 1000), outcome: test.outcome, message: test.message }
         : null,
-      transfer: transferOf(own),
+      transfer: own.transfer,
       points: points.map(({ timeMs, ...point }) => ({ ...point, time: Math.floor(timeMs / 1000) })),
       pointsUnknownOn: unknownOn,
     };
@@ -181,6 +181,7 @@ function reportsOn({ members }: InspectedCluster, { cluster }: KnownGuests, id: 
     untried: home?.untriedJobs?.find(isOwn),
     late: home?.lateCopies?.filter(isOwn) ?? [],
     tickets: home?.tickets?.filter(isOwn) ?? [],
+    transfer: transferOf(home, id),
     copy: cluster.backupCopies.find((one) => isOwn(one) && one.from === node),
   };
 }
@@ -338,23 +339,4 @@ function behind(one: Case): Pick<Judgement, "detail" | "fixes"> | undefined {
   if (!job.isEnabled) return { detail: "its replication job is disabled" };
   if (state?.fail_count) return { detail: `its last sync has failed${state.error && `: ${state.error}`}` };
   return own.late.some(({ target }) => target === node) ? { detail: "its next sync is overdue" } : undefined;
-}
-
-const TRANSFERS = { command: "sync", current: "sync", backup: "backup", history: "history" } as const;
-
-function transferOf({ sync, tickets }: Case["own"]): GuestFigures["transfer"] {
-  if (sync) {
-    const { target: to, totalBytes, leftBytes, words: text } = sync;
-    return { kind: "initial-sync", to, totalBytes, leftBytes, text };
-  }
-  const [ticket] = tickets.toSorted((a, b) => b.leftBytes - a.leftBytes);
-  if (!ticket?.leftBytes) return null;
-  const { kind, to, totalBytes = null, leftBytes } = ticket;
-  return { kind: TRANSFERS[kind], to, totalBytes, leftBytes, text: progressOf(ticket) };
-}
-
-function progressOf({ totalBytes, leftBytes }: Ticket): string {
-  return totalBytes
-    ? `${Math.floor(100 * (1 - leftBytes / totalBytes))} % of ${size(totalBytes)}`
-    : `${size(leftBytes)} left`;
 }

@@ -2,6 +2,7 @@
 
 import { ageOf, formatAgo } from "../../ages.ts";
 import { alignColumns, counted, formatGuests, listed, size, wrap } from "../../format.ts";
+import { formatTransfer } from "../transfers.ts";
 import { fillPercent, PART_NAMES, shownParts } from "./parts.ts";
 import type { Figures, GuestFigures, PoolFigures } from "./schema.ts";
 import { isProtected, leaveOutCommand, worstFirst } from "./states.ts";
@@ -28,6 +29,7 @@ export function protectionLines({ summary, guests }: Figures, nowMs: number): st
     ...guestTable(shown, nowMs),
     ...(rest > 0 ? [`For ${counted(rest, "more guest")}: tailmox replicate`] : []),
     ...remarkLines([...shown, ...safe]),
+    ...transferLines(safe),
     ...leftOutLines(guests),
     ...choiceLines(guests),
   ];
@@ -68,8 +70,21 @@ const BAR = 20;
 function progressLines(transfer: GuestFigures["transfer"]): string[] {
   if (!transfer) return [];
   const { totalBytes, leftBytes, text } = transfer;
-  const done = totalBytes ? Math.max(0, Math.floor(BAR * (1 - leftBytes / totalBytes))) : 0;
+  if (!totalBytes) return wrap(formatTransfer(transfer), "    ", "      ");
+  const done = Math.max(0, Math.floor(BAR * (1 - leftBytes / totalBytes)));
   return wrap(text, `    [${"#".repeat(done).padEnd(BAR, ".")}] `, "      ");
+}
+
+/** A protected guest has no row, and its long sync would otherwise show only as a growing age. */
+function transferLines(guests: readonly GuestFigures[]): string[] {
+  const all = guests.flatMap(({ guest, transfer }) =>
+    transfer ? `${guest}: ${formatTransfer(transfer)}` : [],
+  );
+  const rest = all.length - MOST_LISTED;
+  return [
+    ...all.slice(0, MOST_LISTED),
+    ...(rest > 0 ? [`For ${counted(rest, "more transfer")}: tailmox replicate`] : []),
+  ].flatMap((line) => wrap(line, "  ", "    "));
 }
 
 /** Guests with the same reason and the same fix share a paragraph. */

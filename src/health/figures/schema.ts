@@ -64,7 +64,7 @@ const guestFigures = z.object({
   /** What the owner can do about its state. Whatever tailmox is already doing is not among them. */
   fixes: z.array(line),
   lastTest: z.object({ time, outcome: z.enum(["passed", "failed", "skipped"]), message: line }).nullable(),
-  /** What tailmox is sending, or has queued. Proxmox does not report the progress of its own runs on ZFS. */
+  /** What its node is sending, or has queued. On ZFS, the total of a later sync covers only the disks that it has begun. */
   transfer: z
     .object({
       kind: z.enum(["initial-sync", "sync", "backup", "history"]),

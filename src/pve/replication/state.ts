@@ -1,5 +1,5 @@
 import { z } from "zod";
-import { isRecent } from "../../ages.ts";
+import { ageOf, isRecent } from "../../ages.ts";
 import type { Probe } from "../../host/gather.ts";
 import type { Reader } from "../../host/host.ts";
 import { line, parseJson } from "../../host/json.ts";
@@ -94,6 +94,37 @@ export async function readRuns(node: Reader): Promise<ReplicaId[]> {
   const runs = runsIn((await node.text(REPLICATION_STATE)) ?? "");
   const processes = await Promise.all(runs.map(({ pid }) => identify(node, String(pid))));
   return runs.filter(({ pid, ptime }, at) => processes[at] === `${pid} ${ptime}`);
+}
+
+/** A run of Proxmox that is under way. Its size is 0 until it sends, and grows with each disk that it begins. */
+export interface ZfsRun extends ReplicaId {
+  readonly totalBytes: number;
+  readonly leftBytes: number;
+  readonly ageMs: number | undefined;
+}
+
+/** `listed` is the output of LIST_ZFS_RUNS, and `nowMs` the time on the same node. */
+export function zfsRuns(
+  state: string,
+  listed: string,
+  jobs: readonly ReplicationJob[],
+  nowMs: number,
+): ZfsRun[] {
+  if (listed === "") return [];
+  const lines = listed.split("\n");
+  return runsIn(state).flatMap(({ pid, ptime, guest, target }) => {
+    const isOwn = (one: ReplicaId) => isSameReplica(one, { guest, target });
+    const job = jobs.find(isOwn);
+    if (!job || job.isBeingRemoved || !lines.includes(`process ${pid} ${ptime}`)) return [];
+    const progress = lines.find((one) => one.startsWith(`job ${job.id} `)) ?? "";
+    const [sent = 0, totalBytes = 0] = progress
+      .split(" ")
+      .slice(2)
+      .map((word) => Number(word) || 0);
+    const { last_try: begun } = parseReplicationState(state).find(isOwn) ?? {};
+    const ageMs = begun ? ageOf(1000 * begun, nowMs) : undefined;
+    return { guest, target, totalBytes, leftBytes: Math.max(0, totalBytes - sent), ageMs };
+  });
 }
 
 /** A job whose last run failed. */

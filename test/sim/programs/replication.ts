@@ -137,8 +137,10 @@ export async function runJob(source: SimNode, job: Section): Promise<void> {
   world.log.push(`${source.name}: (replication job ${job.id} runs to ${setting(job, "target")})`);
   const log = `/var/log/pve/replicate/${job.id}`;
   source.files.delete(log);
+  const progress = { sent: 0, total: 0 };
+  const runs = source.remember(runProgress).set(job.id, progress);
   try {
-    await replicate(source, world.node(setting(job, "target") ?? ""), job, lastSync, started);
+    await replicate(source, world.node(setting(job, "target") ?? ""), job, lastSync, started, progress);
     setState(source, job, { ...ended, last_sync: started, fail_count: 0, error: undefined });
   } catch (error) {
     if (!(error instanceof Exit)) throw error;
@@ -151,6 +153,8 @@ export async function runJob(source: SimNode, job: Section): Promise<void> {
         : error.message;
     setState(source, job, { ...ended, fail_count: failures + 1, error: message });
     throw new Exit(message, 255);
+  } finally {
+    runs.delete(job.id);
   }
 }
 
@@ -160,6 +164,7 @@ async function replicate(
   job: Section,
   lastSync: number,
   started: number,
+  progress: { sent: number; total: number },
 ): Promise<void> {
   const guest = guestOf(job);
   const prefix = `__replicate_${job.id}_`;
@@ -203,10 +208,12 @@ async function replicate(
       const sent = volume.snapshots.slice(0, volume.snapshots.indexOf(snapshot) + 1);
       const known = sent.findIndex(({ name }) => name === bases[index]);
       const bytes = bytesOnlyIn(sent.slice(known + 1), [sent[known]]);
+      progress.total += bytes;
       for (const chunk of fillerOf(source, bytes)) {
         // The rate is in MB/s, and is the one that the job had when the run began.
         const ms = chunk.length / (1_000 * Number(setting(job, "rate") ?? Infinity));
         await Promise.all([crossUplink(chunk), pause(source, ms)]);
+        progress.sent += chunk.length;
         assertConnected();
       }
       source.zfsSentBytes += Math.min(bytes, freeBytesOn(target));
@@ -360,7 +367,16 @@ export function settingsOf(args: readonly string[]): Record<string, string | nul
   return Object.fromEntries(pairs.map(([key, value]) => (key === "delete" ? [value, null] : [key, value])));
 }
 
+/** What the run of each job has sent, and the size of the disks that it has begun, as its log would tell. */
+const runProgress = () => new Map<string, { sent: number; total: number }>();
+
 export const programs: Record<string, Program> = {
+  "list-zfs-runs.pl"({ node }) {
+    const runs = [...node.remember(runProgress)];
+    if (runs.length === 0) return "";
+    const lines = runs.map(([id, { sent, total }]) => `job ${id} ${Math.round(sent)} ${Math.round(total)}\n`);
+    return `process ${pidOf(node, node.system)} 0\n${lines.join("")}`;
+  },
   async pvesr({ node, args: [verb, id = "", ...args] }) {
     const edit = (change: SectionEdit) => editJobs(node, (job) => (job.id === id ? change : {}));
     const find = (wanted: string) => {

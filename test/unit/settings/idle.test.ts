@@ -84,6 +84,7 @@ test("the monitor's reader runs only these scripts and storage commands", async 
     "list-guest-processes.pl",
     "list-replicated-lvs.sh",
     "list-storages.pl",
+    "list-zfs-runs.pl",
     "pve-database.sh",
     "read-clock-error.pl",
     "read-guest-configs.pl",
