@@ -33,7 +33,8 @@ export const OPTION_GROUPS: Readonly<Record<string, Groups>> = {
   status: { [MAIN]: "--watch" },
   doctor: { [MAIN]: "--fix --space --dismiss", [OTHER]: "--wait" },
   replicate: {
-    [MAIN]: "--auto --all --now --rate --window --schedule",
+    [MAIN]: "--auto --all --now",
+    "When and how fast": "--schedule --rate --window",
     "Carry the initial sync on a disk": "--seed-to --seed-from",
     "Data that stays at home": "--leave-out",
     "Stop replicating": "--remove --keep",

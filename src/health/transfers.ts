@@ -4,7 +4,7 @@ import type { InspectedNode } from "../cluster/inspection/inspected.ts";
 import { longTime, size } from "../format.ts";
 import { awaitedSync } from "../state/records/initial-syncs.ts";
 
-export interface Transfer {
+interface Transfer {
   readonly kind: "initial-sync" | "sync" | "backup" | "history";
   readonly to: string;
   readonly totalBytes: number | null;

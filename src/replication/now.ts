@@ -10,11 +10,10 @@ import { unreached } from "../host/ssh.ts";
 import type { Step } from "../host/step.ts";
 import { findJob, jobsOf, type ReplicaId } from "../pve/replication/jobs.ts";
 import { isBehindOtherJob, RUN_MS } from "../pve/replication/replication.ts";
-import { isPostponed } from "../pve/replication/state.ts";
 import { isBeingHandedOver } from "../state/records/migration.ts";
 import { driver } from "../storage/disks.ts";
 
-export interface NowRequest {
+interface NowRequest {
   readonly guests: readonly string[] | "all";
   /** Without it, all replicas of the guests are synced. */
   readonly target?: string | undefined;
@@ -98,7 +97,7 @@ async function checkJob(cluster: Cluster, replica: ReplicaId) {
     throw refusal("it is being migrated", "wait for that migration, or repeat it if it was interrupted");
   if (!job.isEnabled)
     throw refusal(`its job ${job.id} is disabled or paused`, "tailmox doctor says why, and how to resume it");
-  if (isPostponed(await cluster.replication.state(source, job)))
+  if (await driver.isHeldBack(cluster, source, job))
     throw refusal(
       "tailmox holds its job back, because a run might fill a pool or delete a version that is still needed",
       "if it does not continue by itself, tailmox doctor says what it waits for",

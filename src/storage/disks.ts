@@ -17,7 +17,7 @@ import { unswitchedOf } from "../state/records/switches.ts";
 import { isThin, withoutThin } from "../storage-tools/volume-names.ts";
 import { inOrder } from "./advice.ts";
 import type { Driver, Inventory, SpaceRequest } from "./driver.ts";
-import { runJob } from "./replicas.ts";
+import { isHeldBack, runJob } from "./replicas.ts";
 import type { ReplicatedGuest } from "./replicated-guest.ts";
 import { readReplicatedGuest } from "./replicated-guest.ts";
 import { thinDriver as thin } from "./thin/driver.ts";
@@ -177,6 +177,7 @@ export const driver = {
   zfsUpkeep,
   /** Runs a job to its end. Throws E_COPY_FAILED, or E_COPY_ROOM if a move does not fit into a thin pool. */
   sync: runJob,
+  isHeldBack,
   /** This follows `exchange`. On LVM-thin, the next sync builds on the same base as before. */
   async rebase(cluster: Cluster, change: DataSwitch): Promise<void> {
     if (splitSwitch(change).some(([one]) => one === zfs)) await rebaseReplicas(cluster, change);

@@ -133,6 +133,11 @@ export async function syncSoon(
   await replication.scheduleNow(source, job.id);
 }
 
+/** Whether tailmox keeps the scheduler from running a job (zfs/upkeep/postpone.ts). `runJob` does not heed that. */
+export async function isHeldBack(cluster: Cluster, source: Host, job: ReplicationJob): Promise<boolean> {
+  return isPostponed(await cluster.replication.state(source, job));
+}
+
 /** Runs a job to its end. Proxmox's runs pass no admission, so this throws E_NODE_MOVED for them (src/cluster/sites/moved.ts). */
 export async function runJob(cluster: Cluster, source: Host, id: string, why?: "for a move"): Promise<void> {
   const { replication } = cluster;
