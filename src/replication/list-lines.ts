@@ -4,6 +4,7 @@ import { formatAgo } from "../ages.ts";
 import { alignColumns, counted, wrap } from "../format.ts";
 import {
   type Figures,
+  formatTransfer,
   type GuestFate,
   type SitesReport,
   siteLines,
@@ -30,9 +31,22 @@ export function listLines(
   // The owner has decided that these get no replica, so there is nothing to fix.
   const excluded = figures?.guests?.flatMap(({ guest, state }) => (state === "excluded" ? guest : [])) ?? [];
   const fixable = rows.filter(({ guest }) => !excluded.includes(guest));
+  // The rows have the initial syncs, including the cancelled ones.
+  const transfers = new Map(
+    figures?.guests?.map(({ guest, transfer }) => [
+      guest,
+      transfer && transfer.kind !== "initial-sync" ? [formatTransfer(transfer)] : [],
+    ]),
+  );
   const table = [
     { cells: ["guest", "node", "replica", "last sync", "history"], verdict: "if its node fails", notes: [] },
-    ...rows.flatMap((row) => tableRows(row, nowMs, fixable.includes(row) ? fates.get(row.guest) : undefined)),
+    ...rows.flatMap((row) =>
+      tableRows(row, nowMs, [
+        ...(fixable.includes(row) ? [...siteNotes(row, fates.get(row.guest)), ...lackNotes(row)] : []),
+        ...(transfers.get(row.guest) ?? []),
+        ...notesOf(row, nowMs),
+      ]),
+    ),
   ];
   // A cluster without restore points needs no column for them.
   const hasHistory = rows.some(({ history }) => typeof history?.days === "number");
@@ -58,7 +72,7 @@ export function listLines(
 }
 
 /** A guest takes one row for each replica. */
-function tableRows(row: GuestRow, nowMs: number, fate: GuestFate | undefined) {
+function tableRows(row: GuestRow, nowMs: number, notes: readonly string[]) {
   const { guest, name, node, replicas, firstCopies: syncs, history } = row;
   const targets = [...new Set([...replicas.map(({ place }) => place), ...syncs.map(({ target }) => target)])];
   return (targets.length > 0 ? targets : ["-"]).map((target, index, all) => {
@@ -71,7 +85,7 @@ function tableRows(row: GuestRow, nowMs: number, fate: GuestFate | undefined) {
           ? [`${guest} ${name ?? ""}`.slice(0, 24), node, target, age, history ? historyCell(history) : "-"]
           : ["", "", target, age, ""],
       verdict: index === 0 ? verdictOf(row) : "",
-      notes: index === all.length - 1 ? [...siteNotes(row, fate), ...notesOf(row, nowMs)] : [],
+      notes: index === all.length - 1 ? notes : [],
     };
   });
 }
@@ -96,10 +110,7 @@ function siteNotes(
   return [`if its site fails: ${fate.text}${fixes.size > 0 ? `. Fix: ${[...fixes].join("; ")}` : ""}`];
 }
 
-function notesOf(
-  { guest, protection, replicas, firstCopies: syncs, backup, history }: GuestRow,
-  nowMs: number,
-): string[] {
+function lackNotes({ guest, protection, firstCopies: syncs }: GuestRow): string[] {
   const lacks =
     protection?.verdict === "unprotected" && !awaitedSync(syncs, guest) ? protection.obstacles : [];
   const reasons = [
@@ -107,21 +118,23 @@ function notesOf(
     ...lacks.filter(({ code }) => code !== "no-replica"),
     ...(protection?.adjustments.filter(({ risky }) => risky) ?? []),
   ];
+  return [...new Set(reasons.map(({ why }) => why))];
+}
+
+function notesOf(
+  { protection, replicas, firstCopies: syncs, backup, history }: GuestRow,
+  nowMs: number,
+): string[] {
   const where = backup?.place ? ` on ${backup.place}` : "";
   return [
     ...syncs.map(({ target, words }) => `${target}: initial sync, ${words}`),
-    ...new Set(reasons.map(({ why }) => why)),
     ...cardsOf(protection).flatMap(({ card, kind, address, why }) => {
       if (why !== null) return `!! NOT REACHABLE there: ${why}`;
       if (kind === "offsite") return `${card} stays reachable as ${address}`;
       return kind === "home" ? `${card} stays on its LAN` : [];
     }),
-    ...replicas.flatMap(({ place, job, enabled, failed, paused, outOfSpace }) => [
-      ...(failed
-        ? [
-            `!! the last run of job ${job} to ${place} failed${outOfSpace ? `: ${outOfSpace} ran out of space` : ""}`,
-          ]
-        : []),
+    ...replicas.flatMap(({ place, job, enabled, failed, paused, outOfSpace, error }) => [
+      ...(failed ? [failure(job, place, outOfSpace ? `${outOfSpace} ran out of space` : error)] : []),
       ...(paused ? [`job ${job} is paused until the unreplicated changes on ${place} are saved`] : []),
       ...(enabled || paused || syncs.some(({ target }) => target === place)
         ? []
@@ -134,6 +147,10 @@ function notesOf(
       : []),
     ...(protection?.remarks ?? []).map((remark) => `!! ${remark}`),
   ];
+}
+
+function failure(job: string, target: string, reason: string | undefined): string {
+  return `!! the last run of job ${job} to ${target} failed${reason ? `: ${reason}` : ""}`;
 }
 
 /** What becomes of the cards of a guest that starts. */
@@ -173,7 +190,12 @@ function fixes(rows: readonly GuestRow[], fixable: readonly GuestRow[]): string[
       problems.filter(({ code }) => (code === "no-replica") === is),
     );
     const texts = new Set(
-      [...syncs, ...(others ?? []), ...cardsOf(protection)].flatMap(({ fix }) => fix ?? []),
+      [
+        ...syncs,
+        ...replicas.filter(({ paused }) => !paused),
+        ...(others ?? []),
+        ...cardsOf(protection),
+      ].flatMap(({ fix }) => fix ?? []),
     );
     return [
       ...(unreplicated?.length ? [{ guest, target: protection?.node, fix: undefined }] : []),
