@@ -4,6 +4,7 @@ import type { Cluster } from "../cluster/cluster.ts";
 import { type ClusterFacts, readClusterFacts } from "../cluster/guests/cluster-facts.ts";
 import { backingOf, isAtSiteOf } from "../cluster/storages/locate.ts";
 import { obstacleOf } from "../errors.ts";
+import type { Note } from "../host/plan.ts";
 import { covers } from "../placement/backup-gaps.ts";
 import { sourcesOf } from "../placement/directories.ts";
 import { isLeftOutByChoice } from "../placement/left-out.ts";
@@ -25,11 +26,13 @@ export interface MountPoint {
 
 /**
  * A backup that is too large is skipped as a whole, and a failover restores only the guests for which it has room. So a
- * mount point counts only if all backups are known to fit with it, and the smallest goes first.
+ * mount point counts only if all backups are known to fit with it, and the smallest goes first. `syncs` are the
+ * initial syncs that are only planned so far.
  */
 export async function findMountPoints(
   cluster: Cluster,
   planned: readonly PlannedBackup[],
+  syncs: readonly Note[] = [],
 ): Promise<MountPoint[]> {
   const [facts, jobs] = await Promise.all([readClusterFacts(cluster.here), readBackupJobs(cluster.here)]);
   // The option would also enlarge the archives of the owner's jobs, and tailmox does not know their room.
@@ -49,7 +52,7 @@ export async function findMountPoints(
   for (const point of wanted) {
     // What cannot be measured stays out, and the plan names it.
     await obstacleOf(async () => {
-      const larger = await sizedIfFitting(cluster, sized, point);
+      const larger = await sizedIfFitting(cluster, sized, point, syncs);
       if (!larger) return;
       sized = larger;
       fitting.push(point);
@@ -86,7 +89,12 @@ export function withMountPoints(guest: GuestSetup, points: readonly MountPoint[]
 }
 
 /** Returns the backups with that mount point, or undefined if one of the two nodes lacks the room. */
-async function sizedIfFitting(cluster: Cluster, before: readonly Sized[], point: MountPoint) {
+async function sizedIfFitting(
+  cluster: Cluster,
+  before: readonly Sized[],
+  point: MountPoint,
+  syncs: readonly Note[],
+) {
   const own = before.find(({ guest }) => guest.id === point.guest.id);
   if (!own) return undefined;
   const { from, to } = own.copy;
@@ -108,6 +116,7 @@ async function sizedIfFitting(cluster: Cluster, before: readonly Sized[], point:
   // The archives and the replicas that are on their way may be in the same pool as the restored disks.
   const needs = [
     ...received.flatMap((one) => [one.bytes, ...savedDisks(one.guest).map(sizeOf)]),
+    ...syncs.flatMap(({ target, bytes = [] }) => (target === to ? bytes : [])),
     ...(await readQueue(home)).flatMap((one) => (one.target === to && !one.cancelled ? one.leftBytes : [])),
   ];
   return needs.reduce((sum, one) => sum + one, 0) <= restore.freeBytes ? sized : undefined;

@@ -69,7 +69,7 @@ export const backupCopiesPart: Part = {
   settings: [BACKUP_COPIES],
   preview: async ({ cluster, settings }) =>
     settings.peek(BACKUP_COPIES)
-      ? (await previewCopies(cluster, settings, await planBackups(cluster))).lines
+      ? (await previewCopies(cluster, settings, await planBackups(cluster))).losses
       : [`tailmox removes its backup jobs, and copies no more backups. ${ARCHIVES_STAY}`],
   async plan({ cluster, node, settings }): Promise<PartPlan> {
     const { here } = cluster;

@@ -5,6 +5,7 @@ import type { Cluster } from "../cluster/cluster.ts";
 import { obstacleOf, reasonOf } from "../errors.ts";
 import { capitalized, formatGuests, listed, longTime, size } from "../format.ts";
 import { clock } from "../host/clock.ts";
+import { detail, type Loss, type Note } from "../host/plan.ts";
 import type { Step } from "../host/step.ts";
 import { savedDisks } from "../pve/guests/backup-target.ts";
 import { disksOf } from "../pve/guests/config.ts";
@@ -49,7 +50,7 @@ import type { PlannedBackup } from "./promises.ts";
 export type Sized = PlannedBackup & { readonly copy: BackupCopy; readonly bytes: number };
 
 interface CopiesPreview {
-  readonly lines: readonly string[];
+  readonly losses: readonly Loss[];
   /** They give a node's archives more room. Only `setup` runs them, because nothing unattended creates a volume. */
   readonly volumeSteps: readonly Step[];
   /** The VMIDs whose backup could begin now, without a shutdown and without making a job of the owner fail. */
@@ -75,22 +76,27 @@ export async function previewCopies(
     const backups = own.filter(isOurs).map((one) => ({ schedule: scheduleOf(one), bytes: one.bytes }));
     return blockingProblems(name, backups, others);
   });
-  const lines = [
+  const losses = [
     ...jobLines(sized, scheduleOf),
     ...homes.flatMap(({ startedWithHost }) => startedWithHost.map(startLine)),
     ...blocking.map(({ what, why, fix }) => `!! ${what}. ${why} ${fix}`),
     ...(await Promise.all(routes.map((own) => trafficOf(cluster, settings, own)))).flat(),
-    ...spaces.flatMap((one) => one.lines),
+    ...spaces.flatMap((one) => one.losses),
     ...unknown,
-    ...sized.flatMap(omittedFrom),
+    ...omittedLines(sized),
     ...homes.flatMap(({ name, own, defaults }) =>
       exclusionProblems(name, own, defaults).map(({ what, fix }) => `!! ${capitalized(what)}. ${fix}`),
     ),
     ...fuseLines(sized, skipped),
     sized.length > 0
-      ? "A guest that is restored from such a copy loses what it has written since its backup, which can be a day or more. " +
-        `Later guests without a replica are added automatically, unless they have the Proxmox tag ${NO_BACKUP_TAG}.`
-      : `A later guest without a replica is backed up every night, and its archive is sent to another site, unless it has the Proxmox tag ${NO_BACKUP_TAG}.`,
+      ? detail(
+          "A guest that is restored from such a copy loses what it has written since its backup, which can be a day or more. " +
+            `Later guests without a replica are added automatically, unless they have the Proxmox tag ${NO_BACKUP_TAG}.`,
+          "A failover from a backup can lose the changes of a day or more.",
+        )
+      : detail(
+          `A later guest without a replica is backed up every night, and its archive is sent to another site, unless it has the Proxmox tag ${NO_BACKUP_TAG}.`,
+        ),
   ];
   const startable = homes.flatMap(({ own, others }) => {
     const first = own.filter(
@@ -98,7 +104,7 @@ export async function previewCopies(
     );
     return failingAfter(clock.now(), sum(first), others) ? [] : first.map(({ guest }) => guest.id);
   });
-  return { lines, volumeSteps: spaces.flatMap((one) => one.volumeSteps), startable };
+  return { losses, volumeSteps: spaces.flatMap((one) => one.volumeSteps), startable };
 }
 
 /** `unknown` has a line for each guest that could not be measured. */
@@ -185,15 +191,21 @@ const INTERRUPTIONS = {
     `!! The backup shuts down ${guests} every night. A container stays off until its backup has ended.`,
 };
 
-function jobLines(sized: readonly Sized[], scheduleOf: (one: Sized) => string): string[] {
+function jobLines(sized: readonly Sized[], scheduleOf: (one: Sized) => string): Loss[] {
   const ours = sized.filter(isOurs);
   const vms = ours.filter(({ guest }) => guest.tool === "qm");
   const byJob = Map.groupBy(sized, ({ plan }) => (plan.step === "copy" ? plan.job : undefined));
   return [
-    ...[...Map.groupBy(ours, scheduleOf)].map(
-      ([schedule, own]) =>
-        `A Proxmox job of tailmox backs up ${named(own)} at ${schedule} to the storage ${COPIES_STORAGE}. That takes about ${longTime(sum(own) / BACKUP_BYTES_PER_MS)}.`,
-    ),
+    ...[...Map.groupBy(ours, scheduleOf)].map(([schedule, own]): Note => {
+      const job = `A Proxmox job of tailmox backs up ${named(own)} at ${schedule}`;
+      return {
+        ...estimateOf("backup-job", schedule, own),
+        lines: [
+          `${job} to the storage ${COPIES_STORAGE}. That takes about ${longTime(sum(own) / BACKUP_BYTES_PER_MS)}.`,
+        ],
+        brief: [`${job}.`],
+      };
+    }),
     ...[...Map.groupBy(ours, ({ plan }) => (plan.step === "back-up" ? plan.rareJob : undefined))].flatMap(
       ([job, own]) =>
         job
@@ -228,18 +240,29 @@ function jobLines(sized: readonly Sized[], scheduleOf: (one: Sized) => string): 
   ];
 }
 
+/** The guests' sizes change between the plan of `setup` and the stage that applies it. */
+function estimateOf(code: Note["code"], about: string, own: readonly Sized[]) {
+  return {
+    code,
+    subjects: own.map(({ guest }) => `${guest.id} ${about}`),
+    bytes: own.map(({ bytes }) => bytes),
+  };
+}
+
 function sum(some: readonly Sized[]): number {
   return some.reduce((total, { bytes }) => total + bytes, 0);
 }
 
-async function trafficOf(cluster: Cluster, settings: Settings, own: readonly Sized[]): Promise<string[]> {
+async function trafficOf(cluster: Cluster, settings: Settings, own: readonly Sized[]): Promise<Note[]> {
   if (!own[0]) return [];
   const { from, to } = own[0].copy;
   const link = expectedRate(from, to, await readUplinks(cluster.here)) ?? ASSUMED_MBIT;
   const mbit = Math.min(link, (await ownRate(cluster, settings, from, to)) ?? link);
+  const first = `The first copies from ${from} to ${to} send up to ${size(sum(own))}, which takes ${longTime(sendingMs(sum(own), mbit))} at ${formatRate(mbit)}.`;
+  const later =
+    "For a quiet guest, later ones send a twentieth to a quarter of its archive. Replicas go first.";
   return [
-    `The first copies from ${from} to ${to} send up to ${size(sum(own))}, which takes ${longTime(sendingMs(sum(own), mbit))} at ${formatRate(mbit)}. ` +
-      "For a quiet guest, later ones send a twentieth to a quarter of its archive. Replicas go first.",
+    { ...estimateOf("backup-traffic", `${from} ${to}`, own), lines: [`${first} ${later}`], brief: [first] },
   ];
 }
 
@@ -252,7 +275,7 @@ export async function spaceOn(
   const own = sized.filter(
     ({ copy }) => copy.to === name || (copy.from === name && copy.storage === COPIES_STORAGE),
   );
-  if (own.length === 0) return { lines: [], volumeSteps: [], fits: true };
+  if (own.length === 0) return { losses: [], volumeSteps: [], fits: true };
   const peakOf = ({ copy, plan, bytes }: Sized) =>
     copy.from === name && plan.step === "back-up" && plan.mode === "suspend" ? 2 * bytes : bytes;
   const needBytes = sum(own) + Math.max(...own.map(peakOf));
@@ -260,7 +283,7 @@ export async function spaceOn(
   const node = await onlineNode(cluster, name);
   if (!node)
     return {
-      lines: [`!! ${need}, which does not answer, so its room is not known.`],
+      losses: [`!! ${need}, which does not answer, so its room is not known.`],
       volumeSteps: [],
       fits: false,
     };
@@ -277,19 +300,24 @@ export async function spaceOn(
   const roomBytes = isBetter ? volume.roomBytes : nowBytes;
   const line = `${need}, which has room for ${size(roomBytes)}.`;
   const warning = `!! The archives may not all fit on ${name}, unless they compress well. A guest that does not fit is left out, with an alert.`;
+  const note = { ...estimateOf("backup-room", name, own), lines: [line] };
   return {
-    lines: needBytes > roomBytes ? [line, warning] : [line],
+    losses: needBytes > roomBytes ? [note, warning] : [{ ...note, brief: [] }],
     volumeSteps: isBetter ? [volume.step] : [],
     fits: needBytes <= roomBytes,
   };
 }
 
-function omittedFrom({ guest }: Sized): string[] {
-  const saved = savedDisks(guest).map(({ slot }) => slot);
-  const omitted = disksOf(guest).filter(
-    ({ slot, role }) => (role === "drive" || role === "mount") && !saved.includes(slot),
+function omittedLines(sized: readonly Sized[]): string[] {
+  const omitted = ({ guest }: Sized) => {
+    const saved = savedDisks(guest).map(({ slot }) => slot);
+    return disksOf(guest).flatMap(({ slot, role }) =>
+      (role === "drive" || role === "mount") && !saved.includes(slot) ? slot : [],
+    );
+  };
+  const partial = sized.filter((one) => omitted(one).length > 0);
+  return [...Map.groupBy(partial, (one) => listed(omitted(one)))].map(
+    ([slots, own]) =>
+      `!! The backup of ${own.length === 1 ? own[0]?.guest.title : named(own)} lacks ${slots}.`,
   );
-  return omitted.length > 0
-    ? [`!! The backup of ${guest.title} lacks ${listed(omitted.map(({ slot }) => slot))}.`]
-    : [];
 }

@@ -193,9 +193,9 @@ function recordingScreen(screen: Screen, { done, plans, warnings }: Shown): Scre
       const shown = screen.step(count, name, usually);
       return {
         ...shown,
-        ok(result) {
+        ok(result, isQuiet) {
           done.push(name);
-          shown.ok(result);
+          shown.ok(result, isQuiet);
         },
       };
     },

@@ -1,8 +1,8 @@
 import { renderUnicodeCompact } from "uqr";
-import { wrap, wrapMarked } from "../format.ts";
+import { isWarning, wrap, wrapMarked } from "../format.ts";
 import { clock } from "../host/clock.ts";
 import { redact } from "../host/log.ts";
-import { linesBelow, type PlannedStep } from "../host/plan.ts";
+import { linesBelow, linesOf, type PlannedStep } from "../host/plan.ts";
 import { type Phase, type Progress, SILENT_PHASE, type Together } from "../host/ui.ts";
 
 export interface Screen extends Progress, Together {
@@ -14,12 +14,12 @@ export interface Screen extends Progress, Together {
 
 /**
  * Shows progress on a stream. A terminal gets the current line redrawn, and any other stream gets finished lines and
- * a reminder of long work. The transcript also gets each intermediate status as a line.
+ * a reminder of long work. The transcript also gets each intermediate status and each quiet result as a line.
  */
 export function makeScreen(stream: Output, transcript?: Output): Screen {
   let pending: Pending | undefined;
   const print = (lines: readonly string[]) => {
-    const text = redact(lines.map((line) => `${line}\n`).join(""));
+    const text = textOf(lines);
     pending?.live.hide();
     stream.write(text);
     transcript?.write(text);
@@ -31,13 +31,15 @@ export function makeScreen(stream: Output, transcript?: Output): Screen {
     pending?.live.stop();
     for (const { head } of rows) transcript?.write(statusText(head, status));
     const live = startLive(stream, () => [...open]);
-    const end = (row: Row, mark: string, message: string) => {
+    const end = (row: Row, mark: string, message: string, isQuiet = false) => {
       open.delete(row);
       if (open.size === 0) {
         live.stop();
         if (pending?.live === live) pending = undefined;
       }
-      print(form(row.head, mark, message, secondsOf(row)));
+      const lines = form(row.head, mark, message, secondsOf(row));
+      if (isQuiet) transcript?.write(textOf(lines));
+      else print(lines);
       if (open.size > 0) live.draw();
     };
     const fail = () => {
@@ -50,8 +52,8 @@ export function makeScreen(stream: Output, transcript?: Output): Screen {
         row.message = message;
         if (open.has(row)) live.draw();
       },
-      ok: (message) => end(row, "ok", message),
-      absent: (message) => end(row, "--", message),
+      ok: (message, isQuiet) => end(row, "ok", message, isQuiet),
+      absent: (message, isQuiet) => end(row, "--", message, isQuiet),
       warn: (message) => end(row, "!!", message),
       pause: () => live.stop(),
     }));
@@ -67,7 +69,7 @@ export function makeScreen(stream: Output, transcript?: Output): Screen {
       const [shown = SILENT_PHASE] = begin([`  ${count}  `], `${name} (${usually})`, stepLines);
       return {
         update: (message) => shown.update(`${name}: ${message} (${usually})`),
-        ok: (result) => shown.ok(`${name}: ${result}`),
+        ok: (result, isQuiet) => shown.ok(`${name}: ${result}`, isQuiet),
         warn: (result) => shown.warn(`${name}: ${result}`),
       };
     },
@@ -79,6 +81,7 @@ export function makeScreen(stream: Output, transcript?: Output): Screen {
       print([
         "",
         plan.title,
+        ...(plan.lead ?? []).flatMap((line) => wrapMarked(line)),
         ...plan.steps.flatMap(planLines),
         ...linesBelow(plan).flatMap((line) => wrapMarked(line)),
         "",
@@ -87,6 +90,10 @@ export function makeScreen(stream: Output, transcript?: Output): Screen {
     say: (line) => print([line]),
     fail: () => pending?.fail(),
   };
+}
+
+function textOf(lines: readonly string[]): string {
+  return redact(lines.map((line) => `${line}\n`).join(""));
 }
 
 export const NOWHERE: Output = { write: () => true };
@@ -141,9 +148,16 @@ function formatSeconds(seconds: number): string {
   return seconds < 1 ? "" : `${seconds.toFixed(1)} s`;
 }
 
-function planLines({ title, why }: PlannedStep, index: number): string[] {
-  const head = wrap(title, `  ${index + 1}. `, "     ");
-  return why === undefined ? head : [...head, ...wrap(why, "       ", "       ")];
+function planLines({ title, why, losses = [] }: PlannedStep, index: number): string[] {
+  const below = "       ";
+  return [
+    ...wrap(title, `  ${index + 1}. `, "     "),
+    ...(why === undefined ? [] : wrap(why, below, below)),
+    // The mark of a warning stands in the margin, and the lines that belong to it have their own indent.
+    ...linesOf(losses).flatMap((line) =>
+      wrapMarked(line, isWarning(line) || line.startsWith(" ") ? "    " : below),
+    ),
+  ];
 }
 
 /** A stream for output, which may be a terminal. */
@@ -163,7 +177,7 @@ interface Live {
 }
 
 function statusText(head: string, message: string): string {
-  return redact(`${wrap(message, `${head}..   `, " ".repeat(head.length + 5)).join("\n")}\n`);
+  return textOf(wrap(message, `${head}..   `, " ".repeat(head.length + 5)));
 }
 
 const REMINDER_MS = 30_000;

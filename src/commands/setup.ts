@@ -21,7 +21,7 @@ import { parseWebhooks } from "../monitor/index.ts";
 import { readLocalNode } from "../pve/node.ts";
 import { type ClusterStatus, isAlone, type Membership } from "../pve/types.ts";
 import { protectionAfterJoin } from "../setup/before-join.ts";
-import { briefProgress } from "../setup/brief.ts";
+import { briefProgress, isInFull, joinProgress } from "../setup/brief.ts";
 import { REPLACE_POOL } from "../setup/disks.ts";
 import { ownSubnets } from "../setup/guest-network.ts";
 import { type KernelOutcome, offerKernel } from "../setup/kernel.ts";
@@ -87,6 +87,7 @@ cluster. On the next, it joins, and then offers what the cluster still lacks:
 ${wrap(STAGE_IDS.join(", "), "  ", "  ").join("\n")}
 
 You accept or change one list of these stages, and then confirm one plan.
+With --dry-run or --verbose, the plans have every step and detail.
 You can stop at any time. Run it again, on any node, to see what is missing.
 
 Without a terminal, add --yes. A stage whose setting is already "off" stays off
@@ -128,7 +129,7 @@ interface Secrets {
 
 async function setUp(flags: SetupFlags, secrets: Secrets, given: CommandContext): Promise<Done> {
   const guide = flags.yes || flags.dryRun ? undefined : given.guide;
-  const progress = flags.dryRun ? given.progress : briefProgress(given);
+  const progress = isInFull(flags) ? given.progress : briefProgress(given);
   const context = { ...given, progress, guide, ask: given.guide };
   const { host, screen } = context;
   const say = (...lines: readonly string[]) => screen.say(lines.join("\n"));
@@ -199,7 +200,7 @@ async function setUp(flags: SetupFlags, secrets: Secrets, given: CommandContext)
   // In a dry run this tailnet is behind the closed gate already, and shows how its policy would change.
   const setup = flags.dryRun ? { ...asDryRun(applying), tailnet } : applying;
   const joined = await upHere(
-    context,
+    isInFull(flags) ? context : { ...context, progress: joinProgress(progress) },
     forUp,
     { authKey, passwords: secrets.passwords, admin: tailnet },
     { beforeJoin: (joining) => protectionAfterJoin(joining.host, joining), offersStartLater: true },
@@ -230,9 +231,10 @@ async function setUp(flags: SetupFlags, secrets: Secrets, given: CommandContext)
   const device = address?.dnsName.split(".")[0] || (address?.address ?? node);
   if (status.members.length === 1) return firstNode(about, nextCommand(device, flags, tailnet), lines);
   // The host may have been renamed for the join.
-  const stages = await completeCluster({ ...setup, cluster: await openOwnCluster(context) });
+  const shown = new Map<string, StageReport>();
+  const stages = await completeCluster({ ...setup, cluster: await openOwnCluster(context) }, shown);
   const notes = flags.dryRun ? [] : await outageNotes(await openOwnCluster(context));
-  return closing(status, about, stages, [...lines, ...notes], flags.dryRun);
+  return closing(status, about, stages, shown, [...lines, ...notes], flags.dryRun);
 }
 
 const TAILNET_PURPOSE =
@@ -283,6 +285,7 @@ function closing(
   { name, members }: ClusterStatus,
   about: object,
   stages: readonly StageReport[],
+  shown: ReadonlyMap<string, StageReport>,
   lines: readonly string[],
   dryRun: boolean,
 ): Done {
@@ -299,7 +302,7 @@ function closing(
     lines: [
       "",
       ...wrap(`The setup of "${name}" (${members.map((one) => one.name).join(", ")}) ${verdict}.`, "", ""),
-      ...overviewLines(stages),
+      ...overviewLines(stages.filter((one) => open.includes(one) || !Bun.deepEquals(one, shown.get(one.id)))),
       ...laterTestLines(stages),
       "",
       ...lines,

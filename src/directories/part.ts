@@ -4,6 +4,7 @@ import { isRecent } from "../ages.ts";
 import type { Cluster } from "../cluster/cluster.ts";
 import { formatGuests, listed, size, utcTime } from "../format.ts";
 import { clock } from "../host/clock.ts";
+import { detail, type Loss } from "../host/plan.ts";
 import { quote } from "../host/ssh.ts";
 import { because, routinely } from "../host/unattended.ts";
 import type { Part, PartStep } from "../parts/part.ts";
@@ -168,7 +169,7 @@ function fixFor({ code }: MirrorObstacle, path: string, node: string, target: st
 }
 
 /** Lists the directories with their sizes, and the room for them. */
-async function previewMirrors(cluster: Cluster): Promise<string[]> {
+async function previewMirrors(cluster: Cluster): Promise<Loss[]> {
   const lines = [...(await cluster.config()).members.keys()].map(async (name) => {
     const wanted = await findWanted(cluster, name);
     const node = wanted.length > 0 && (await cluster.isOnline(name)) && (await cluster.node(name));
@@ -193,6 +194,8 @@ async function previewMirrors(cluster: Cluster): Promise<string[]> {
   return all.length > 0 ? [...all, RULES] : [];
 }
 
-const RULES =
+const RULES = detail(
   "The smallest go first, and tailmox status names those that do not fit. A guest that keeps writing to a directory is " +
-  "paused for a few seconds each hour. To leave one out: tailmox replicate --leave-out DIRECTORY";
+    "paused for a few seconds each hour. To leave one out: tailmox replicate --leave-out DIRECTORY",
+  "A guest that keeps writing to one is paused for a few seconds each hour.",
+);

@@ -9,6 +9,8 @@ export interface ShownPlan {
   /** The command that applies the plan. The default is "up". */
   readonly command?: string;
   readonly title: string;
+  /** The lines between the title and the steps, where `tailmox setup` puts the warnings. */
+  readonly lead?: readonly string[];
   readonly steps: readonly PlannedStep[];
   /** A sentence about how the cluster will perform afterwards. */
   readonly forecast?: string | undefined;
@@ -26,10 +28,12 @@ export interface PlannedStep {
   /** The reason for the step, unless the title makes that clear. */
   readonly why?: string;
   readonly code?: StepCode;
-  /** It only serves another step, so `tailmox setup` lists it in the log and not on the terminal. */
+  /** It only serves another step, so `tailmox setup` shows it only on request. */
   readonly isSupporting?: boolean;
-  /** The title in `tailmox setup`, which avoids the names of files and services. */
+  /** It stands for `title` and `why` in `tailmox setup`, and avoids the names of files and services. */
   readonly plainTitle?: string;
+  /** The consequences of this step alone, in a plan that combines several others. */
+  readonly losses?: readonly Loss[];
 }
 
 /** The steps that code looks for in a plan, such as those that an earlier consent can cover (src/setup/one-plan.ts). */
@@ -44,18 +48,43 @@ export type StepCode =
   | "set-votes"
   | "start-monitor"
   | "store-settings"
+  | "test-alert"
   | "test-guest";
 
-/** A line below the steps, or lines that code has to recognize. */
-export type Loss = string | Note;
+/** A line below the steps, lines that have a shorter form, or lines that code has to recognize. */
+export type Loss = string | Detail | Note;
 
-export interface Note {
-  readonly code: "ignored-peer" | "initial-sync" | "mirrors" | "pool-outlook" | "sync-schedule";
+export interface Detail {
+  readonly lines: readonly string[];
+  /** What `tailmox setup` shows instead, unless it is asked for everything. It must keep every danger of `lines`. */
+  readonly brief?: readonly string[];
+}
+
+/** Lines that the owner need not read before agreeing, except for what `brief` says. */
+export function detail(lines: string | readonly string[], ...brief: readonly string[]): Detail {
+  return { lines: [lines].flat(), brief };
+}
+
+export interface Note extends Detail {
+  readonly code:
+    | "backup-job"
+    | "backup-room"
+    | "backup-traffic"
+    | "ignored-peer"
+    | "initial-sync"
+    | "mirrors"
+    | "pool-outlook"
+    | "sync-schedule";
   /** What the lines are about. Two notes with the same code and subjects may differ only in their estimates. */
   readonly subjects: readonly string[];
   /** The estimated amounts of data, in the order of the subjects to which they belong. */
   readonly bytes?: readonly number[];
-  readonly lines: readonly string[];
+  /** The node that receives that data. */
+  readonly target?: string | undefined;
+}
+
+export function isNote(loss: Loss | undefined): loss is Note {
+  return typeof loss === "object" && "code" in loss;
 }
 
 /** The forecast and the losses of a plan, without its risks. */
@@ -67,7 +96,11 @@ export function linesOf(losses: readonly Loss[]): string[] {
   return losses.flatMap((loss) => (typeof loss === "string" ? loss : loss.lines));
 }
 
-/** All the lines below the steps of a plan. */
+export function briefOf(losses: readonly Loss[]): string[] {
+  return losses.flatMap((loss) => (typeof loss === "string" ? loss : (loss.brief ?? loss.lines)));
+}
+
+/** All the lines below the last step of a plan. */
 export function linesBelow(plan: ShownPlan): string[] {
   return [...linesOf(lossesOf(plan)), ...(plan.risks ?? []).map(({ message }) => `!! ${message}.`)];
 }
@@ -78,6 +111,6 @@ export function planJson(plan: ShownPlan) {
     title: plan.title,
     steps: plan.steps.map(({ title, why }) => ({ title, ...(why !== undefined && { why }) })),
     losses: linesBelow(plan),
-    notes: plan.losses.filter((loss) => typeof loss !== "string"),
+    notes: plan.losses.filter(isNote).map(({ brief: _, target: _target, ...note }) => note),
   };
 }

@@ -56,12 +56,7 @@ export async function applySteps(
 ): Promise<ReadonlyMap<string, UserError>> {
   const failed = new Map<string, UserError>();
   for (const step of steps) {
-    const shown = display.step(
-      `${all.indexOf(step) + 1} of ${all.length}`,
-      step.name,
-      step.usually,
-      step.isSupporting,
-    );
+    const shown = display.step(`${all.indexOf(step) + 1} of ${all.length}`, step.name, step.usually);
     const { optional = "" } = step;
     if (failed.has(optional)) {
       shown.warn("skipped");

@@ -26,9 +26,10 @@ export interface Progress extends StepDisplay {
 
 export interface Phase {
   update(message: string): void;
-  ok(message: string): void;
+  /** With `isQuiet`, the line disappears instead of showing its result. */
+  ok(message: string, isQuiet?: boolean): void;
   /** Reports that something does not exist yet, which is not a problem. */
-  absent(message: string): void;
+  absent(message: string, isQuiet?: boolean): void;
   warn(message: string): void;
   /** Stops redrawing the line, because a question follows. */
   pause(): void;
@@ -86,13 +87,14 @@ export interface Guide extends Ask {
 /** Shows the steps of a plan while they run. */
 export interface StepDisplay {
   /** `count` is such as "2 of 4". */
-  step(count: string, name: string, usually: string, isSupporting?: boolean): ShownStep;
+  step(count: string, name: string, usually: string): ShownStep;
 }
 
 export interface ShownStep {
   /** Shows what the step is doing now. */
   update(message: string): void;
-  ok(result: string): void;
+  /** `isQuiet` is as in `Phase`. */
+  ok(result: string, isQuiet?: boolean): void;
   warn(message: string): void;
 }
 

@@ -12,6 +12,7 @@ import { counted } from "../format.ts";
 import { advised } from "../host/advised.ts";
 import type { Host } from "../host/host.ts";
 import { backupPath } from "../host/host.ts";
+import { detail } from "../host/plan.ts";
 import { newerThere } from "../host/program.ts";
 import { applySteps, type Plan, type Step } from "../host/step.ts";
 import { agreed, type Consent, type Ui } from "../host/ui.ts";
@@ -94,9 +95,11 @@ async function planPrimarySite(cluster: Cluster, wanted: string | undefined): Pr
   if (to !== undefined) steps.push(setVotes(cluster, to, 2, reach));
   const voters = members.map((node) => ({ ...node, votes: node.name === to ? 2 : 1 }));
   const other = members.find(({ name }) => name !== to)?.name;
-  const price =
+  const price = detail(
     `${to} keeps working while ${other} is off or unreachable. While ${to} is away, ${other} is read-only: Proxmox ` +
-    `starts and changes no guest there, and HA cannot take over from ${to}. tailmox failover still can.`;
+      `starts and changes no guest there, and HA cannot take over from ${to}. tailmox failover still can.`,
+    `While ${to} is away, ${other} is read-only, and HA cannot take over.`,
+  );
   const secondStart =
     `!! If ${to} boots after a failover and cannot reach ${other}, its guests run at both sites until those meet. ` +
     `To fail over a guest with shared storage or the tag ${WAIT_TAG}, someone has to unplug ${to}.`;
@@ -104,8 +107,8 @@ async function planPrimarySite(cluster: Cluster, wanted: string | undefined): Pr
     command: `config set primary-site ${wanted ?? "none"}`,
     title: to === undefined ? "Plan to remove the primary site" : `Plan to make ${wanted} the primary site`,
     steps,
-    forecast: `Votes afterwards: ${formatVoters(voters)}.`,
     losses: [
+      detail(`Votes afterwards: ${formatVoters(voters)}.`),
       ...(to === undefined
         ? []
         : [price, describeInternetWait(await readSettings(cluster.here), to), secondStart]),

@@ -8,6 +8,7 @@
 
 import type { Cluster } from "../cluster/cluster.ts";
 import type { Host } from "../host/host.ts";
+import type { Loss } from "../host/plan.ts";
 import type { Step, StepResult } from "../host/step.ts";
 import type { Problem } from "../state/problem.ts";
 import type { Setting, Settings } from "../state/settings/settings.ts";
@@ -32,7 +33,7 @@ export interface Part {
    */
   plan(context: PartContext): Promise<PartPlan>;
   /** Returns what the owner should know before `context.settings` replace `before`, or throws to refuse them. */
-  preview?(context: PartContext, before: Settings): Promise<readonly string[]>;
+  preview?(context: PartContext, before: Settings): Promise<readonly Loss[]>;
 }
 
 /** A part that commands put into their plans (`partSteps`), because they cannot wait for the timer. */

@@ -16,7 +16,7 @@ import { obstacleOf, summaryOf, throwAll, UserError } from "../errors.ts";
 import { interval, longTime, size } from "../format.ts";
 import { clock } from "../host/clock.ts";
 import type { Host } from "../host/host.ts";
-import type { Loss } from "../host/plan.ts";
+import { detail, type Loss } from "../host/plan.ts";
 import type { Plan, Step } from "../host/step.ts";
 import { holdServicePart } from "../parts/holds.ts";
 import { partSteps } from "../parts/steps.ts";
@@ -324,11 +324,11 @@ export function syncNotes(planned: readonly PlannedSync[], toChange = "add --sch
       ? ` To change the schedule, ${toChange}, such as "*/5" (every 5 min) or "2:30" (daily).`
       : "");
   return [
-    { code: "sync-schedule", subjects: [...schedules], lines: [line] },
+    { code: "sync-schedule", subjects: [...schedules], lines: [line], brief: [] },
     ...new Set(planned.flatMap(({ facts, sync }) => rateNotes(facts, sync.limitMbit))),
     ...new Set(planned.flatMap(({ facts }) => facts.notes)),
     ...reservationNotes(planned),
-    "The guests keep running. Migrating or deleting one cancels its initial sync.",
+    detail("The guests keep running. Migrating or deleting one cancels its initial sync."),
     ...planned.flatMap(({ facts: { job } }) =>
       job ? [`Replication job ${job.id} is disabled until the initial sync is complete.`] : [],
     ),

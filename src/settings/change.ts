@@ -3,6 +3,7 @@
 import type { Cluster } from "../cluster/cluster.ts";
 import { siteChanges } from "../cluster/sites/names.ts";
 import { obstacleOf, UserError } from "../errors.ts";
+import { detail, type Loss } from "../host/plan.ts";
 import { applySteps, type Step } from "../host/step.ts";
 import { agreed, type Consent, type Ui } from "../host/ui.ts";
 import {
@@ -66,7 +67,11 @@ export async function changeSettings(
   cluster: Cluster,
   declared: Setting,
   changes: readonly SettingChange[],
-  { command, ...consent }: Consent & { readonly command: string },
+  {
+    command,
+    losses = [],
+    ...consent
+  }: Consent & { readonly command: string; readonly losses?: readonly Loss[] },
   ui: Ui,
 ): Promise<Outcome> {
   const [node, before] = await Promise.all([cluster.ownName(), readSettings(cluster.here)]);
@@ -82,7 +87,12 @@ export async function changeSettings(
   );
   if (
     !(await agreed(
-      { command, title: "Plan", steps, losses: [...new Set(meanings), ...previews.flat()] },
+      {
+        command,
+        title: "Plan",
+        steps,
+        losses: [...losses, ...[...new Set(meanings)].map((line) => detail(line)), ...previews.flat()],
+      },
       consent,
       ui,
     ))

@@ -25,8 +25,9 @@ export const alertsStage: Stage = {
   id: "alerts",
   title: "Alerts",
   offer: "tell you about outages, by mail, webhook or heartbeat",
-  outcome: () => "watch the cluster from every node, send alerts, and serve a dashboard in the tailnet",
-  covers: ["store-settings", "start-monitor"],
+  outcome: () =>
+    "serve a dashboard in the tailnet, and send alerts, beginning with a test message: check that it arrives",
+  covers: ["store-settings", "start-monitor", "test-alert"],
   async inspect({ settings }, { cluster: { here }, options }) {
     const [isOn, stored = []] = [settings.get(MONITOR), settings.get(WEBHOOKS)];
     if (options.webhooks && !(isOn && Bun.deepEquals(options.webhooks, stored)))
@@ -115,6 +116,7 @@ function webhookSteps(hooks: readonly string[], node: string): Step[] {
   if (hooks.length === 0) return [];
   const step: Step = {
     name: "webhook",
+    code: "test-alert",
     title: `send a test message to ${counted(hooks.length, "webhook")}`,
     usually: "usually 1 s",
     async do() {
@@ -134,6 +136,7 @@ function webhookSteps(hooks: readonly string[], node: string): Step[] {
 function mailStep(node: string, isOnlyChannel: boolean): Step {
   return {
     name: "mail",
+    code: "test-alert",
     title: "send a test mail to root",
     usually: "usually 1 s",
     async do() {

@@ -33,8 +33,7 @@ export async function offerCopies(
   outlook: Outlook,
 ): Promise<void> {
   const { cluster, guide, options, ui } = setup;
-  const stopped = await askWhichStop(setup, before);
-  const included = await askWhichIncluded(setup, before);
+  const { stopped, included } = await askAboutBackups(setup, before);
   const withTags = (guest: GuestSetup) =>
     stopped.some(({ id }) => id === guest.id)
       ? { ...guest, settings: new Map([...guest.settings, ["tags", withStopTag(guest)]]) }
@@ -42,14 +41,14 @@ export async function offerCopies(
   const changes = [[BACKUP_COPIES, "on"]] as const;
   const changed = (guest: GuestSetup) => withMountPoints(withTags(guest), included);
   const planned = await planBackups(cluster, undefined, { ...outlook, changed });
-  const { lines, volumeSteps, startable } = await previewCopies(cluster, settings.with(changes), planned);
+  const { losses, volumeSteps, startable } = await previewCopies(cluster, settings.with(changes), planned);
   const steps = [
     ...volumeSteps,
     ...stopped.map(tagStep),
     ...included.map(includeStep),
     ...(await settingSteps(cluster, changes, [backupCopiesPart.id])),
   ];
-  if (!(await agreed({ command: "setup", title: "Plan", steps, losses: lines }, options, ui))) return;
+  if (!(await agreed({ command: "setup", title: "Plan", steps, losses }, options, ui))) return;
   await applySteps(cluster.here, steps, ui.progress);
   // The plan is about the night, so a backup by day needs an answer of its own.
   if (
@@ -72,20 +71,34 @@ function firstBackupStep(cluster: Cluster, ids: readonly string[]): Step {
   };
 }
 
-/** Neither Enter nor --yes lets a backup stop a guest. */
-async function askWhichStop(
-  { cluster, guide }: Setup,
-  planned: readonly PlannedBackup[],
-): Promise<GuestSetup[]> {
-  if (!guide) return [];
+/** Asks only about what the owner has not answered before the common plan. */
+export async function askAboutBackups({ cluster, guide, options }: Setup, planned: readonly PlannedBackup[]) {
+  const answers = new Map(options.backupAnswers);
+  const ask = async (question: string, all: readonly (readonly [string, string])[], byDefault: boolean) => {
+    const open = all.filter(([id]) => !answers.has(id));
+    const selected = byDefault ? open.map(([id]) => id) : [];
+    const chosen = guide && open.length > 0 ? await guide.pickMany(question, open, selected) : selected;
+    for (const [id] of open) answers.set(id, chosen.includes(id));
+  };
   const guests = (await findSkipped(cluster, planned)).filter(({ ha }) => ha !== "started");
-  if (guests.length === 0) return [];
-  const ids = await guide.pickMany(
+  // Neither Enter nor --yes lets a backup stop a guest.
+  await ask(
     "These containers are using FUSE, so they have to be off during a backup. Which may be shut down every night?",
     guests.map(({ id, title }) => [id, `shut down ${title} for its backup`]),
-    [],
+    false,
   );
-  return guests.filter(({ id }) => ids.includes(id));
+  const points = await findMountPoints(cluster, planned, options.plannedSyncs);
+  const idOf = ({ guest, volume }: MountPoint) => `${guest.id}:${volume.slot}`;
+  await ask(
+    "A backup leaves these mount points out, but there is room for them. Which should it include?",
+    points.map((one) => [idOf(one), nameOf(one)]),
+    true,
+  );
+  return {
+    answers,
+    stopped: guests.filter(({ id }) => answers.get(id)),
+    included: points.filter((one) => answers.get(idOf(one))),
+  };
 }
 
 function withStopTag(guest: Pick<GuestSetup, "settings">): string {
@@ -111,21 +124,6 @@ function tagStep(guest: GuestSetup): Step {
       return "done";
     },
   };
-}
-
-async function askWhichIncluded(
-  { cluster, guide }: Setup,
-  planned: readonly PlannedBackup[],
-): Promise<MountPoint[]> {
-  const points = await findMountPoints(cluster, planned);
-  if (!guide || points.length === 0) return points;
-  const idOf = ({ guest, volume }: MountPoint) => `${guest.id}:${volume.slot}`;
-  const ids = await guide.pickMany(
-    "A backup leaves these mount points out, but there is room for them. Which should it include?",
-    points.map((one) => [idOf(one), nameOf(one)]),
-    points.map(idOf),
-  );
-  return points.filter((one) => ids.includes(idOf(one)));
 }
 
 function nameOf({ guest, volume }: MountPoint): string {

@@ -18,26 +18,36 @@ import { planReplica, stepOf } from "../replica-plan/plan.ts";
 import type { ReplicaPlan } from "../replica-plan/types.ts";
 import { needsStop, STOP_TAG } from "../state/records/backup-copies.ts";
 import { AUTO_REPLICATE, BACKUP_COPIES } from "../state/settings/keys.ts";
-import { offerCopies } from "./backup-copies.ts";
+import { askAboutBackups, offerCopies } from "./backup-copies.ts";
 import { replicationStage } from "./replication.ts";
-import { atOneSite, type Facts, type Protected, type Setup, type Stage, type StageState } from "./stage.ts";
+import {
+  asDryRun,
+  atOneSite,
+  type Facts,
+  type Protected,
+  type Setup,
+  type Stage,
+  type StageState,
+} from "./stage.ts";
 
 export const backupsStage: Stage = {
   id: "backups",
   title: "Protection by backups",
-  outcome: () => "give a later guest without a replica a nightly backup at another site",
+  offer: "back up the guests that get no replica",
+  outcome: () => "give every guest without a replica a nightly backup at another site",
   covers: ["store-settings"],
-  // While no guest needs a backup, the stage only completes what replication promises, and is not worth a question.
-  joinsPlan: async (setup, facts, planned) =>
-    planned.includes(replicationStage) &&
-    (await leavesOutLaterGuests(setup, facts)) &&
-    (await copiedAmong(setup, facts)).length === 0,
+  joinsPlan: async (setup, facts) =>
+    (await reasonToOffer(setup, facts, await copiedAmong(setup, facts))) !== undefined,
+  async prepare(setup, facts) {
+    const { answers } = await askAboutBackups(setup, await copiedAmong(asDryRun(setup), facts));
+    return { backupAnswers: answers };
+  },
   async inspect(facts, setup) {
     const copied = await copiedAmong(setup, facts);
     const needingBackup = await withoutReplica(facts, copied);
     const offer = await reasonToOffer(setup, facts, copied);
     if (needingBackup.length === 0 && !offer) {
-      const isPartial = (await facts.guests()).some((one) => one.isPartial);
+      const isPartial = !setup.options.willMirror && (await facts.guests()).some((one) => one.isPartial);
       const rest = isPartial ? ", but protect what the replicas leave out" : "";
       return { state: "not needed", detail: `no guest depends on one for a failover${rest}` };
     }
@@ -80,12 +90,11 @@ export const backupsStage: Stage = {
         "Or let tailmox make nightly backups and copy them there:",
         `  tailmox config set ${BACKUP_COPIES.key} on`,
       );
-    for (const [way, own] of Map.groupBy(lacking, wayToReplica))
+    // The owner has just decided about the disks of the guests that get a backup.
+    for (const [way, own] of Map.groupBy(setup.guide ? uncovered : lacking, wayToReplica))
       if (way) setup.say("", ...wrap(`To replicate ${formatGuests(idsOf(own))} instead: ${way}`, "", ""));
-    setup.say(
-      "",
-      `${uncovered.length > 0 ? "Afterwards" : "Once the first copies have arrived"}, run tailmox setup again. It then tests the failover.`,
-    );
+    const when = uncovered.length > 0 ? "Afterwards" : "Once the first copies have arrived";
+    setup.say(...wrap(`${when}, run tailmox setup again. It then tests the failover.`, "", ""));
   },
 };
 
@@ -104,7 +113,7 @@ async function copiedAmong(setup: Setup, facts: Facts): Promise<PlannedBackup[]>
 /** A dry run has just shown the plan that switches replication on. */
 function outlookOf({ options }: Setup, { settings }: Facts): Outlook {
   const isOpen = settings.get(AUTO_REPLICATE) === undefined && !options.skip.includes(replicationStage.id);
-  return { replicatesAll: options.dryRun && isOpen };
+  return { replicatesAll: options.dryRun && isOpen && options.willReplicate !== false };
 }
 
 function isAmong(copied: readonly PlannedBackup[], { guest: id }: Protected): boolean {

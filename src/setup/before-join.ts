@@ -3,6 +3,7 @@
 import { reasonOf, UserError } from "../errors.ts";
 import { formatGuests } from "../format.ts";
 import type { Host } from "../host/host.ts";
+import { detail, type Loss } from "../host/plan.ts";
 import { sourcesOf } from "../placement/directories.ts";
 import { moveOf } from "../placement/remedies/move.ts";
 import { withSetting } from "../pve/files/section-file.ts";
@@ -34,7 +35,7 @@ interface Joining {
 export async function protectionAfterJoin(
   host: Host,
   { member, node, cluster, renumberings }: Joining,
-): Promise<string[]> {
+): Promise<Loss[]> {
   try {
     const own = { ...underName(await readSide(host), await readNodeName(host), node), renumberings };
     const theirs = { ...(await readSide(member)), nodes: cluster.members.map(({ name }) => name) };
@@ -74,7 +75,7 @@ function underName({ storages, guests }: Omit<Side, "nodes">, present: string, n
   };
 }
 
-function describe(from: Side, to: Side, whyNoThin: string | undefined): string[] {
+function describe(from: Side, to: Side, whyNoThin: string | undefined): Loss[] {
   const facts = { ...from, targetStorages: to.storages };
   const plans = from.guests.flatMap((guest) => {
     const all = to.nodes.map((target) => planReplica(guest, facts, target));
@@ -83,36 +84,47 @@ function describe(from: Side, to: Side, whyNoThin: string | undefined): string[]
   });
   const vmidOf = ({ guest: { id } }: ReplicaPlan) =>
     `${from.renumberings?.find((one) => `${one.from}` === id)?.to ?? id}`;
-  return [...Map.groupBy(plans, (plan) => whyNoReplica(plan, whyNoThin))].flatMap(([why, own]) => {
-    const node = from.nodes.join(", ");
-    const which = `${formatGuests(own.map(vmidOf))} of ${node}`;
-    if (why !== undefined)
-      return `!! Not protected by a replica: ${which}, because ${why}. After the join, ${own.every(hasOffer) ? "setup checks whether it can change that" : "tailmox replicate shows what to do"}.`;
-    return [
-      `Can be protected by a replica, if there is room for it: ${which}.`,
-      ...own.flatMap((plan) =>
-        leftOutLines(from, plan, `${guestTitle(vmidOf(plan), plan.guest)} of ${node}`),
-      ),
-    ];
-  });
+  return [...Map.groupBy(plans, (plan) => whyNoReplica(plan, whyNoThin))].flatMap(
+    ([why, own]): Loss | Loss[] => {
+      const node = from.nodes.join(", ");
+      const which = `${formatGuests(own.map(vmidOf))} of ${node}`;
+      if (why !== undefined)
+        return `!! Not protected by a replica: ${which}, because ${why}. After the join, ${own.every(hasOffer) ? "setup checks whether it can change that" : "tailmox replicate shows what to do"}.`;
+      const leftOut = own.map((plan) => ({
+        plan,
+        title: `${guestTitle(vmidOf(plan), plan.guest)} of ${node}`,
+        ...leftOutOf(from, plan),
+      }));
+      const mirrored = leftOut.filter(({ directories }) => directories);
+      const mirrors = detail(
+        mirrored.map(
+          ({ plan, title, directories = [] }) =>
+            `Can be mirrored, if there is room for it: ${formatLeftOut(plan, directories)} of ${title}.`,
+        ),
+        `Can be mirrored, if there is room: the directories of ${formatGuests(mirrored.map(({ plan }) => vmidOf(plan)))}.`,
+      );
+      return [
+        `Can be protected by a replica, if there is room for it: ${which}.`,
+        ...(mirrored.length > 0 ? [mirrors] : []),
+        ...leftOut.flatMap(({ plan, title, lacking }) =>
+          lacking
+            ? `!! The replica of ${title} will lack ${formatLeftOut(plan, lacking)}.${moveOf(plan, "unmeasured") ? MAY_MOVE : ""}`
+            : [],
+        ),
+      ];
+    },
+  );
 }
 
-function leftOutLines({ storages }: Side, plan: ReplicaPlan, title: string): string[] {
+function leftOutOf({ storages }: Side, plan: ReplicaPlan) {
   const sources = sourcesOf(
     { storages, mappings: { dir: [], pci: [], usb: [] } },
     plan.guest.home,
     plan.guest.settings,
   );
-  const { directories, lacking } = Object.groupBy(leftOutDisks(plan), ({ volume }) =>
+  return Object.groupBy(leftOutDisks(plan), ({ volume }) =>
     sources.some(({ id }) => id === volume.volid) ? "directories" : "lacking",
   );
-  const move = moveOf(plan, "unmeasured") ? MAY_MOVE : "";
-  return [
-    ...(directories
-      ? [`Can be mirrored, if there is room for it: ${formatLeftOut(plan, directories)} of ${title}.`]
-      : []),
-    ...(lacking ? [`!! The replica of ${title} will lack ${formatLeftOut(plan, lacking)}.${move}`] : []),
-  ];
 }
 
 const MAY_MOVE = " After the join, setup checks whether it can move the disk of its firmware.";

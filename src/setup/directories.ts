@@ -5,6 +5,7 @@ import { readClusterFacts } from "../cluster/guests/cluster-facts.ts";
 import { nodesWithThin, nodesWithZfs } from "../cluster/storages/kinds.ts";
 import { directoriesPart, findWanted } from "../directories/index.ts";
 import { listed } from "../format.ts";
+import { briefOf, linesOf } from "../host/plan.ts";
 import { applySteps } from "../host/step.ts";
 import { agreed } from "../host/ui.ts";
 import { settingSteps } from "../parts/steps.ts";
@@ -18,7 +19,7 @@ export const directoriesStage: Stage = {
   id: "directories",
   title: "Directories",
   offer: "mirror bind mounts to another site",
-  outcome: () => "mirror the guests' bind mounts and other directories to another site every hour",
+  outcome: () => "mirror bind mounts and other directories to another site every hour",
   covers: ["store-settings"],
   async inspect(facts, setup) {
     const isOn = facts.settings.get(REPLICATE_DIRECTORIES);
@@ -46,14 +47,15 @@ export const directoriesStage: Stage = {
     const context = { cluster, node: await cluster.ownName(), settings: facts.settings.with(changes) };
     const wanted = await wantedIn(cluster, facts);
     const later = (await pathsIn(cluster, facts)).filter((path) => !wanted.some((one) => one.path === path));
-    const lines = [
+    const notes = [
       ...((await directoriesPart.preview?.(context, facts.settings)) ?? []),
       ...(later.length > 0
         ? [`To the node that gets the replicas or backups of their guests: ${listed(later)}.`]
         : []),
     ];
     // The consent is for every directory that fits, so it holds when the earlier stages have chosen nodes and taken room.
-    const losses = lines.length > 0 ? [{ code: "mirrors", subjects: [], lines } as const] : [];
+    const note = { code: "mirrors", subjects: [], lines: linesOf(notes), brief: briefOf(notes) } as const;
+    const losses = notes.length > 0 ? [note] : [];
     const steps = await settingSteps(cluster, changes, [directoriesPart.id]);
     if (await agreed({ command: "setup", title: "Plan", steps, losses }, options, ui))
       await applySteps(cluster.here, steps, ui.progress);

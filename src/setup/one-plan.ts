@@ -4,9 +4,9 @@
  */
 
 import { isWarning } from "../format.ts";
-import { type Loss, lossesOf, type PlannedStep, type ShownPlan } from "../host/plan.ts";
+import { isNote, type Loss, linesOf, lossesOf, type PlannedStep, type ShownPlan } from "../host/plan.ts";
 import type { Progress, Ui } from "../host/ui.ts";
-import { forOwner, logPlan, paragraphsOf } from "./brief.ts";
+import { logPlan, paragraphsOf } from "./brief.ts";
 import { asDryRun, type Facts, type Setup, type Stage } from "./stage.ts";
 
 /** What the owner is shown of a stage. */
@@ -25,12 +25,26 @@ export async function previewStage(stage: Stage, setup: Setup, facts: Facts): Pr
       losses.push(...lossesOf(plan));
     },
   };
-  await stage.run(asDryRun({ ...setup, ui: { ...setup.ui, progress } }), facts);
+  // A stage gives its advice when it runs.
+  await stage.run(asDryRun({ ...setup, say() {}, ui: { ...setup.ui, progress } }), facts);
   return { steps, losses };
 }
 
+/** The stages with a warning come first, and the consequences of each stand below its first step. */
+export function commonPlan(previews: readonly Preview[]): ShownPlan {
+  const rank = ({ losses }: Preview) => (linesOf(losses).some(isWarning) ? 0 : 1);
+  const firstOf = ({ steps }: Preview) => steps.find(({ isSupporting }) => !isSupporting);
+  const steps = previews
+    .toSorted((one, other) => rank(one) - rank(other))
+    .flatMap((one) =>
+      one.steps.map((step) => (step === firstOf(one) ? { ...step, losses: one.losses } : step)),
+    );
+  const losses = previews.flatMap((one) => (firstOf(one) ? [] : one.losses));
+  return { command: "setup", title: "Plan for the cluster", steps, losses };
+}
+
 function furtherSteps({ covers = [] }: Stage, { steps }: ShownPlan): PlannedStep[] {
-  return forOwner(steps.filter(({ code }) => code === undefined || !covers.includes(code)));
+  return steps.filter(({ code }) => code === undefined || !covers.includes(code));
 }
 
 /** Confirms a plan of this stage without a question if the owner has already agreed to everything in it. */
@@ -54,9 +68,10 @@ export function withConsent(stage: Stage, agreed: Preview, ui: Ui): Ui {
       },
     },
     beyondConsent(plan) {
-      const losses = newIn(lossesOf(plan));
+      // They are the reason for the question, so none of them is shortened.
+      const losses = linesOf(newIn(lossesOf(plan)));
       const hasNewStep = furtherSteps(stage, plan).some(
-        ({ title }) => !agreed.steps.some((step) => step.title === title),
+        ({ title, isSupporting }) => !isSupporting && !agreed.steps.some((step) => step.title === title),
       );
       const needsAnswer = plan.question !== undefined || (plan.risks ?? []).length > 0;
       const isCovered = !hasNewWarning && !hasNewStep && !needsAnswer && losses.length === 0;
@@ -73,7 +88,7 @@ export function withConsent(stage: Stage, agreed: Preview, ui: Ui): Ui {
 
 /** Whether the owner has accepted `now` by accepting `shown`. A line without a code has to be the same to the letter. */
 function covers(shown: Loss, now: Loss | undefined): boolean {
-  if (typeof shown === "string" || typeof now !== "object") return shown === now;
+  if (!isNote(shown) || !isNote(now)) return Bun.deepEquals(shown, now);
   return (
     shown.code === now.code &&
     Bun.deepEquals(shown.subjects, now.subjects) &&

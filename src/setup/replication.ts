@@ -29,7 +29,7 @@ export const replicationStage: Stage = {
   id: "replication",
   title: "Replication",
   offer: "replicate the guests to another site",
-  outcome: () => "give every guest on ZFS or LVM-thin a replica at another site, from which it can start",
+  outcome: () => "keep a replica of every guest on ZFS or LVM-thin at another site",
   covers: ["store-settings", "record-left-out"],
   async inspect(facts, { cluster }) {
     const isOn = facts.settings.get(AUTO_REPLICATE);

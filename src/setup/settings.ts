@@ -79,7 +79,7 @@ export const startStage: Stage = {
   id: START_WITHOUT_QUORUM.key,
   title: "Starting guests without quorum",
   offer: "boot guests even without internet",
-  outcome: () => "let guests start after a power failure, even while the other nodes are unreachable",
+  outcome: () => "let guests start after a power failure, even without the other nodes",
   covers: ["store-settings"],
   inspect: async (facts) =>
     stateOf(

@@ -5,14 +5,16 @@
 
 import { detailsOf, obstacleOf, reasonOf, UserError } from "../errors.ts";
 import { wrap } from "../format.ts";
+import { briefOf, isNote, linesOf } from "../host/plan.ts";
 import { agreed, type Guide } from "../host/ui.ts";
 import { alertsStage } from "./alerts.ts";
 import { backupsStage } from "./backups.ts";
+import { isInFull, stageProgress } from "./brief.ts";
 import { directoriesStage } from "./directories.ts";
 import { disksStage } from "./disks.ts";
 import { networkStage } from "./guest-network.ts";
 import { shapingStage } from "./links.ts";
-import { type Preview, previewStage, withConsent } from "./one-plan.ts";
+import { commonPlan, type Preview, previewStage, withConsent } from "./one-plan.ts";
 import { primarySiteStage } from "./primary-site.ts";
 import { qdeviceStage } from "./qdevice.ts";
 import { replicationStage } from "./replication.ts";
@@ -51,31 +53,39 @@ export interface StageReport {
   readonly error?: ReturnType<typeof detailsOf>;
 }
 
-/** The errors with which stages have failed, by ID. */
-type Failures = Map<string, UserError>;
+/** What has become of the stages in this run, by ID. */
+interface Results {
+  readonly failures: Map<string, UserError>;
+  /** What the line of each stage has said when it ended. */
+  readonly shown: Map<string, StageReport>;
+}
 
-export async function completeCluster(setup: Setup): Promise<StageReport[]> {
-  const facts = await readFacts(setup.cluster);
+/** `shown` collects the reports that are printed as the stages end. */
+export async function completeCluster(
+  setup: Setup,
+  shown: Results["shown"] = new Map(),
+): Promise<StageReport[]> {
+  let facts = await readFacts(setup.cluster);
   const before = await inspectStages(setup, facts);
-  if (!before.some(({ state }) => state === "missing")) return before;
-  setup.say("", "What the cluster has, and what it lacks:", ...overviewLines(before));
-  const failures: Failures = new Map();
+  const missing = before.flatMap(({ id, state }) => (state === "missing" ? id : []));
+  if (missing.length === 0) return before;
   const { guide, options } = setup;
+  // On a terminal, the list of stages says this.
+  if (!guide) setup.say("", ...wrap(`The cluster lacks these stages: ${missing.join(", ")}.`, "", ""));
+  const results: Results = { failures: new Map(), shown };
   const allowed = STAGES.filter((stage) => stage !== disksStage && !options.skip.includes(stage.id));
   // The disks come first and have their own question, because they decide what the other stages can offer.
-  const hasOffers = before.some(({ id, state }) => id === disksStage.id && state === "missing");
-  if (hasOffers) await runIfMissing(disksStage, setup, failures);
-  const now = hasOffers ? await readFacts(setup.cluster) : facts;
-  const chosen = guide ? await chooseStages(allowed, setup, now, guide) : allowed;
+  if (missing.includes(disksStage.id)) facts = await runIfMissing(disksStage, setup, facts, results);
+  const chosen = guide ? await chooseStages(allowed, setup, facts, guide) : allowed;
   // Replication comes first, and must not warn of the directories that a later stage protects.
   const willMirror =
-    chosen.includes(directoriesStage) && (await inspect(directoriesStage, now, setup)).state === "missing";
+    chosen.includes(directoriesStage) && (await inspect(directoriesStage, facts, setup)).state === "missing";
   const planned = { ...setup, options: { ...options, willMirror } };
-  if (guide) await runWithOnePlan(chosen, planned, guide, failures);
-  else for (const stage of chosen) await runIfMissing(stage, planned, failures);
+  if (guide) await runWithOnePlan(chosen, planned, guide, results);
+  else for (const stage of chosen) facts = await runIfMissing(stage, planned, facts, results);
   return (await inspectStages(setup, undefined, true)).map((report): StageReport => {
     const { id, state } = report;
-    const error = failures.get(id);
+    const error = results.failures.get(id);
     if (error) return { id, state: "failed", detail: error.message, error: detailsOf(error) };
     // The cluster is safe without the guest network and with its disks where they are, so the recommended stages alone complete the setup.
     const isLeftOut =
@@ -115,74 +125,123 @@ async function chooseStages(
   const isDeclined = offered.includes(replicationStage) && !ids.includes(replicationStage.id);
   return allowed.filter(
     (stage) =>
-      stage.offer === undefined || ids.includes(stage.id) || (implied.includes(stage) && !isDeclined),
+      ids.includes(stage.id) ||
+      (runsUnasked(stage) && !offered.includes(stage)) ||
+      (implied.includes(stage) && !isDeclined),
   );
+}
+
+function runsUnasked({ offer, joinsPlan }: Stage): boolean {
+  return offer === undefined || joinsPlan !== undefined;
 }
 
 async function runWithOnePlan(
   chosen: readonly Stage[],
   given: Setup,
   guide: Guide,
-  failures: Failures,
+  results: Results,
 ): Promise<void> {
   const { cluster, ui } = given;
   // The sites decide where replicas go, so they are settled before the others are planned.
   if (chosen.includes(sitesStage))
-    await attempt(sitesStage, given, failures, async () => sitesStage.run(given, await readFacts(cluster)));
-  const facts = await readFacts(cluster);
-  let setup = given;
+    await attempt(sitesStage, given, results, async () => sitesStage.run(given, await readFacts(cluster)));
+  let facts = await readFacts(cluster);
+  let { options } = given;
   const previews = new Map<Stage, Preview>();
   for (const stage of chosen.filter((one) => one !== sitesStage)) {
-    if (stage === primarySiteStage && setup.options.qdevice) continue;
-    await attempt(stage, setup, failures, async () => {
-      const isInPlan = stage.offer ?? (await stage.joinsPlan?.(asDryRun(setup), facts, [...previews.keys()]));
-      if (!isInPlan) return;
+    if (stage === primarySiteStage && options.qdevice) continue;
+    const replicas = previews.get(replicationStage);
+    const plannedSyncs = replicas?.losses.filter(isNote).filter(({ code }) => code === "initial-sync") ?? [];
+    const outlook = { ...options, willReplicate: replicas !== undefined, plannedSyncs };
+    const setup = forStage(stage, { ...given, options: outlook });
+    await attempt(stage, setup, results, async () => {
+      if (!((await stage.joinsPlan?.(asDryRun(setup), facts)) ?? stage.offer)) return;
       const answers = stage.prepare ? await stage.prepare(setup, facts, guide) : {};
       if (!answers) return;
-      const answered = { ...setup, options: { ...setup.options, ...answers } };
-      previews.set(stage, await previewStage(stage, answered, facts));
-      setup = answered;
+      previews.set(
+        stage,
+        await previewStage(stage, { ...setup, options: { ...outlook, ...answers } }, facts),
+      );
+      options = { ...options, ...answers };
     });
   }
-  const steps = [...previews.values()].flatMap((one) => one.steps);
-  const losses = [...previews].flatMap(([{ title }, preview]) =>
-    preview.losses.length > 0 ? ["", `${title}:`, ...preview.losses] : [],
-  );
-  if (previews.size > 0) {
-    const plan = { command: "setup", title: "Plan for the cluster", steps, losses };
-    if (await obstacleOf(() => agreed(plan, setup.options, ui))) return;
-  }
+  if (previews.size > 0 && (await obstacleOf(() => agreed(commonPlan([...previews.values()]), options, ui))))
+    return;
+  facts = await readFacts(cluster);
   for (const stage of chosen) {
     const preview = previews.get(stage);
-    if (preview) await runIfMissing(stage, { ...setup, ui: withConsent(stage, preview, ui) }, failures);
-    else if (stage.offer === undefined) await runIfMissing(stage, setup, failures);
+    if (preview || (runsUnasked(stage) && !results.failures.has(stage.id)))
+      facts = await runIfMissing(stage, { ...given, options }, facts, results, preview);
   }
 }
 
-async function runIfMissing(stage: Stage, setup: Setup, failures: Failures): Promise<void> {
-  const facts = await readFacts(setup.cluster);
-  if ((await inspect(stage, facts, setup)).state !== "missing") return;
-  setup.say("", `== ${stage.title}`);
-  setup.ui.progress.note(...(stage.notes ?? []));
-  await attempt(stage, setup, failures, () => stage.run(setup, facts));
+/** Returns the facts that hold afterwards. `consent` is what the owner has agreed to in the common plan. */
+async function runIfMissing(
+  stage: Stage,
+  given: Setup,
+  before: Facts,
+  results: Results,
+  consent?: Preview,
+): Promise<Facts> {
+  if ((await inspect(stage, before, given)).state !== "missing") return before;
+  const titled = withHeading(stage, forStage(stage, given));
+  const setup = consent ? { ...titled, ui: withConsent(stage, consent, titled.ui) } : titled;
+  if (!consent) setup.ui.progress.note(...(isInFull(given.options) ? linesOf : briefOf)(stage.notes ?? []));
+  await attempt(stage, setup, results, () => stage.run(setup, before));
+  if (given.options.dryRun) return before;
+  const facts = await readFacts(given.cluster);
+  const report = await reportOf(stage, facts, given, true);
+  // What has failed or is still missing is listed at the end.
+  if (["done", "not needed", "waiting"].includes(report.state) && !results.failures.has(stage.id)) {
+    given.say(...overviewLines([report]));
+    results.shown.set(stage.id, report);
+  }
+  return facts;
+}
+
+function forStage({ id }: Stage, setup: Setup): Setup {
+  const { ui } = setup;
+  return isInFull(setup.options)
+    ? setup
+    : { ...setup, ui: { ...ui, progress: stageProgress(ui.progress, id) } };
+}
+
+/** A stage gets a heading only if it has more to say than its result. */
+function withHeading({ title }: Stage, setup: Setup): Setup {
+  const { progress } = setup.ui;
+  let hasHeading = false;
+  const headed =
+    <Shown extends readonly unknown[]>(show: (...shown: Shown) => void) =>
+    (...shown: Shown) => {
+      if (shown.length === 0) return;
+      if (!hasHeading) setup.say("", `== ${title}`);
+      hasHeading = true;
+      show(...shown);
+    };
+  return {
+    ...setup,
+    say: headed(setup.say),
+    fail: headed(setup.fail),
+    ui: { ...setup.ui, progress: { ...progress, note: headed(progress.note), plan: headed(progress.plan) } },
+  };
 }
 
 /** Says what is done and what is missing, and changes nothing. */
 export async function inspectStages(setup: Setup, known?: Facts, isLast = false): Promise<StageReport[]> {
   const facts = known ?? (await readFacts(setup.cluster));
-  return Promise.all(
-    STAGES.map(async (stage) => {
-      const { state, detail, endsByItself, isEnough } = await inspect(stage, facts, setup);
-      if (isLast && isEnough) return { id: stage.id, state: "done", detail };
-      const isSkipped = state === "missing" && setup.options.skip.includes(stage.id);
-      return {
-        id: stage.id,
-        state: isSkipped ? "skipped" : state,
-        detail,
-        ...(endsByItself && { endsByItself }),
-      };
-    }),
-  );
+  return Promise.all(STAGES.map((stage) => reportOf(stage, facts, setup, isLast)));
+}
+
+async function reportOf(stage: Stage, facts: Facts, setup: Setup, hasRun: boolean): Promise<StageReport> {
+  const { state, detail, endsByItself, isEnough } = await inspect(stage, facts, setup);
+  if (hasRun && isEnough) return { id: stage.id, state: "done", detail };
+  const isSkipped = state === "missing" && setup.options.skip.includes(stage.id);
+  return {
+    id: stage.id,
+    state: isSkipped ? "skipped" : state,
+    detail,
+    ...(endsByItself && { endsByItself }),
+  };
 }
 
 async function inspect(
@@ -201,7 +260,7 @@ async function inspect(
 async function attempt(
   stage: Stage,
   setup: Setup,
-  failures: Failures,
+  { failures }: Results,
   work: () => Promise<void>,
 ): Promise<void> {
   const { ui } = setup;
@@ -218,7 +277,7 @@ async function attempt(
 }
 
 export function overviewLines(reports: readonly StageReport[]): string[] {
-  const width = Math.max(...reports.map(({ id }) => id.length));
+  const width = Math.max(...STAGES.map(({ id }) => id.length));
   return reports.flatMap(({ id, state, detail }) => {
     const shown = ["missing", "failed", "unknown"].includes(state) ? state.toUpperCase() : state;
     const head = `  ${id.padEnd(width)}  ${shown.padEnd("not needed".length)}  `;

@@ -7,7 +7,7 @@ import type { UserError } from "../errors.ts";
 import { clock } from "../host/clock.ts";
 import { refuseChange } from "../host/gate.ts";
 import { type Host, withClosedGate } from "../host/host.ts";
-import type { StepCode } from "../host/plan.ts";
+import type { Loss, Note, StepCode } from "../host/plan.ts";
 import type { Consent, Guide, Ui } from "../host/ui.ts";
 import { unmirroredDisks } from "../placement/needs-mirror.ts";
 import { failsOverUnasked } from "../placement/selection.ts";
@@ -28,15 +28,18 @@ export interface Stage {
   readonly offer?: string;
   /** Whether it is selected in that list at first. The default is whenever it is missing. */
   isRecommended?(setup: Setup): boolean | Promise<boolean>;
-  /** Whether a stage without an `offer` follows the `planned` ones in the common plan. It gets a dry run's setup. */
-  joinsPlan?(setup: Setup, facts: Facts, planned: readonly Stage[]): Promise<boolean>;
+  /**
+   * Whether it has something for the common plan, which depends on the stages before it. It gets a dry run's setup. Unless
+   * the owner has deselected such a stage, it also runs without a line in the list or in the plan.
+   */
+  joinsPlan?(setup: Setup, facts: Facts): Promise<boolean>;
   /** Its line in the common plan. It stands for the steps with the codes in `covers`. */
   outcome?(setup: Setup): string | Promise<string>;
   readonly covers?: readonly StepCode[];
   /** Its warnings are about what a real failover would do, so a new one needs no further consent. */
   readonly onlyPredicts?: boolean;
   /** Further sentences for the common plan. */
-  readonly notes?: readonly string[];
+  readonly notes?: readonly Loss[];
   /** It only reads, and the cluster is its only memory. That is why setup can be stopped at any time. */
   inspect(facts: Facts, setup: Setup): Promise<StageState>;
   /** Gathers what the common plan needs. Returns the owner's answers, or undefined to leave the stage out. */
@@ -79,6 +82,14 @@ export interface SetupOptions extends Consent {
   readonly willShape?: boolean;
   /** The mirrors of directories are part of the same run, and not yet on. */
   readonly willMirror?: boolean;
+  /** It is false if the common plan leaves replication out. */
+  readonly willReplicate?: boolean;
+  /** The initial syncs of the common plan, for as long as that is being made. */
+  readonly plannedSyncs?: readonly Note[];
+  /** The owner's answers about backups, by the ID of the guest or mount point. */
+  readonly backupAnswers?: ReadonlyMap<string, boolean>;
+  /** Nothing is shortened. */
+  readonly verbose?: boolean;
   readonly acceptRisks: readonly string[];
   readonly loginTimeoutMs: number;
   /** In milliseconds. */

@@ -21,6 +21,7 @@ import { sendingMs } from "../state/records/initial-syncs.ts";
 import { NO_TEST_TAG, newestResults, TESTS_STATE } from "../state/records/scheduled-tests.ts";
 import { REPLICATE_RATE, REPLICATE_WINDOW } from "../state/settings/keys.ts";
 import { alertsStage } from "./alerts.ts";
+import { isInFull } from "./brief.ts";
 import { needsOwner, slowestRate } from "./replication.ts";
 import { type Facts, type Protected, readFacts, type Setup, type Stage } from "./stage.ts";
 
@@ -31,8 +32,7 @@ export const testStage: Stage = {
   id: "test-failover",
   title: "Test failover",
   offer: "boot isolated clones at the other site",
-  outcome: () =>
-    "test the failover once the data is there: boot a clone of each guest from its replica or backup, and delete it",
+  outcome: () => "test the failover once the data is there, with isolated clones",
   covers: ["test-guest"],
   onlyPredicts: true,
   notes: [CLONES_ARE_ISOLATED],
@@ -72,6 +72,7 @@ export const testStage: Stage = {
         // An isolated clone can do no damage without its data, and the result says what it lacked.
         acceptRisks: [...options.acceptRisks, MISSING_DATA],
         all: false,
+        warnsOnly: !isInFull(options),
         command: "setup",
       };
       const test = { ...options, ...how, node: name, guests: guests.map(({ guest }) => guest) };

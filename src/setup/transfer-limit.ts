@@ -1,6 +1,7 @@
 /** Keeps half of a slow uplink for the household. Traffic shaping protects only the cluster's own traffic. */
 
 import { listed, size } from "../format.ts";
+import { detail } from "../host/plan.ts";
 import { isShapingOn } from "../links/index.ts";
 import { changeSettings } from "../settings/index.ts";
 import { readUplinks } from "../state/records/bandwidth.ts";
@@ -26,7 +27,7 @@ export const limitStage: Stage = {
   id: TRANSFER_LIMIT.key,
   title: "Room for the household",
   offer: "leave half of the uplink free by day",
-  outcome: () => "limit transfers by day, so that half of the uplink stays free for the household",
+  outcome: () => "limit transfers by day, so that the household keeps half of the uplink",
   covers: ["store-settings"],
   async inspect(facts, { cluster }) {
     const { settings, sites } = facts;
@@ -52,12 +53,14 @@ export const limitStage: Stage = {
       return ui.progress.note(`A proposal needs traffic shaping, which measures the uplinks. ${BY_HAND}`);
     // A script that repeats `setup --yes` must not slow down a running cluster after an update.
     if (options.yes && (await isTransferring(setup, facts))) return ui.progress.note(BY_HAND);
-    ui.progress.note(...proposals.map(describe), CONSEQUENCE);
+    const slowest = formatRate(Math.min(...proposals.map(({ dayMbit }) => dayMbit)));
+    const brief = `Initial syncs and failbacks then take longer by day, at ${slowest}.`;
+    const losses = [detail([...proposals.map(describe), CONSEQUENCE], brief)];
     const changes = proposals.map(
       ({ node, dayMbit }) =>
         [forNode(NODE_TRANSFER_LIMIT, node), `${dayMbit}mbit,${NIGHT}=unlimited`] as const,
     );
-    await changeSettings(cluster, NODE_TRANSFER_LIMIT, changes, { ...options, command: "setup" }, ui);
+    await changeSettings(cluster, NODE_TRANSFER_LIMIT, changes, { ...options, command: "setup", losses }, ui);
   },
 };
 

@@ -1,3 +1,4 @@
+import { detail, type Loss } from "../host/plan.ts";
 import type { Part, PartStep } from "../parts/part.ts";
 import { hasTag } from "../pve/guests/config.ts";
 import type { GuestSetup } from "../pve/guests/guest.ts";
@@ -60,11 +61,15 @@ export const startPart: Part = {
     const mode = settings.get(START_WITHOUT_QUORUM) ?? "off";
     const { key } = WAIT_FOR_INTERNET;
     if (settings.texts.get(key) !== before.texts.get(key)) return [describeInternetWait(settings)];
-    const lines = mode === "off" ? [] : [choice(mode), PATCHES_PROXMOX];
+    const patches = detail(
+      PATCHES_PROXMOX,
+      "For that, tailmox replaces four of Proxmox's functions in memory.",
+    );
+    const lines: Loss[] = mode === "off" ? [] : [detail(choice(mode)), patches];
     for (const node of (await cluster.config()).members.keys()) {
       const [guests, needed] = await Promise.all([cluster.guests.list(node), readNeeded(cluster.here, node)]);
       const covered = guests.filter((guest) => isCovered(mode, guest)).map(({ id }) => id);
-      if (covered.length > 0) lines.push(`On ${node}, that covers: ${covered.join(", ")}.`);
+      if (covered.length > 0) lines.push(detail(`On ${node}, that covers: ${covered.join(", ")}.`));
       for (const guest of guests) {
         const [obstacle] = whyNotCovered(mode, guest);
         if (obstacle && needed.includes(guest.id))

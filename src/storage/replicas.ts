@@ -4,6 +4,7 @@ import type { Cluster } from "../cluster/cluster.ts";
 import { assertNotMoved, readEntries } from "../cluster/sites/moved.ts";
 import type { SpaceNeed } from "../cluster/storages/space.ts";
 import type { Host, Writer } from "../host/host.ts";
+import type { Loss } from "../host/plan.ts";
 import type { Step } from "../host/step.ts";
 import type { PveNode } from "../pve/nodes.ts";
 import type { JobKind, ReplicaId, ReplicationJob } from "../pve/replication/jobs.ts";
@@ -40,7 +41,7 @@ export interface UnsyncedDisk extends ReplicatedVolume {
 export interface Replica extends ReplicaFacts {
   readonly jobKind: JobKind;
   /** What a plan has to say about replicating this guest on its kind of storage. */
-  readonly notes: readonly string[];
+  readonly notes: readonly Loss[];
   /** Throws E_COPY_STORAGE if the nodes' software does not allow a new job. */
   assertSupported(mayRiskKernel: boolean): Promise<void>;
   /** What the next sync has to send of each of the guest's volumes. */

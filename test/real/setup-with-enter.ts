@@ -22,7 +22,11 @@ export async function answerWithEnter(
     question.includes("Continue?")
   )
     await tagHost(lab, host);
-  if (/● Yes \/|● Show me what to paste|Which stages|Which of these changes|Heartbeat URL/.test(question))
+  if (
+    /● Yes \/|● Show me what to paste|Which stages|Which of these changes|mount points|Heartbeat URL/.test(
+      question,
+    )
+  )
     return ENTER;
   if (question.includes("Webhook URL")) return webhook + ENTER;
   return question.includes("Root password") ? lab.host("first").password + ENTER : CTRL_C;

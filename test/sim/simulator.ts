@@ -9,7 +9,7 @@ import type { Gate } from "../../src/host/gate.ts";
 import { openGate } from "../../src/host/gate.ts";
 import type { Host } from "../../src/host/host.ts";
 import { noJournal } from "../../src/host/log.ts";
-import { linesBelow } from "../../src/host/plan.ts";
+import { linesBelow, linesOf } from "../../src/host/plan.ts";
 import { formatState } from "../../src/host/state-file.ts";
 import type { Ask, Ui } from "../../src/host/ui.ts";
 import { DROP_IN_FILES } from "../../src/membership/steps/corosync-drop-in.ts";
@@ -383,7 +383,12 @@ export class Simulator extends World {
         step: (_, name) => line(name),
         note: say,
         visit: say,
-        plan: (plan) => say(plan.title, ...plan.steps.map((step) => step.title), ...linesBelow(plan)),
+        plan: (plan) =>
+          say(
+            plan.title,
+            ...plan.steps.flatMap(({ title, losses = [] }) => [title, ...linesOf(losses)]),
+            ...linesBelow(plan),
+          ),
       },
     };
   }

@@ -99,6 +99,9 @@ export async function planLanRule(host: Reader, node: string, member: Reader = h
     title: access.isWanted
       ? `add a firewall rule that keeps SSH and the web interface of ${node} open to ${network}`
       : `remove the firewall rule for the former LAN of ${node}`,
+    ...(access.isWanted && {
+      plainTitle: `keep SSH and the web interface open to ${network} in the firewall`,
+    }),
     why: "whenever the Proxmox firewall is enabled, it admits only the network of the node's address",
     usually: "usually under 1 s",
     do: (there) =>

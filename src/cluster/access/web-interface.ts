@@ -36,6 +36,7 @@ export function serveWeb({ dnsName, address }: ServeSpec): Step {
   return {
     name: "web interface",
     title: `serve the web interface at https://${dnsName} (tailscale serve, port 443 to 8006)`,
+    plainTitle: `serve the web interface in the tailnet, at https://${dnsName}`,
     why: "it is reachable only from inside the tailnet",
     usually: "usually 2 s",
     check: async (host) => (await askPort443(host, dnsName))?.kind === "web page",

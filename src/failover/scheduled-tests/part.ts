@@ -8,6 +8,7 @@
 import type { Cluster } from "../../cluster/cluster.ts";
 import { readClusterFacts } from "../../cluster/guests/cluster-facts.ts";
 import { clock } from "../../host/clock.ts";
+import { detail } from "../../host/plan.ts";
 import { PROGRAM } from "../../host/programs.ts";
 import type { Part, PartStep } from "../../parts/part.ts";
 import { backgroundStep, type ScheduledUnit } from "../../parts/runner.ts";
@@ -64,14 +65,16 @@ export const testFailoverPart: Part = {
   async preview({ settings }) {
     if ((settings.peek(TEST_FAILOVER) ?? NO_SCHEDULE) === NO_SCHEDULE) return [];
     return [
-      "At each scheduled time, a clone of each guest that a failover would start is booted without a network, " +
-        `and deleted again. To leave a guest out, give it the Proxmox tag ${NO_TEST_TAG}.`,
-      "A guest that has only a backup is restored for that, if the backup is at the testing site and there is room.",
-      "A replica on LVM-thin is also compared with its source, which reads all of its data on both nodes.",
+      detail([
+        "At each scheduled time, a clone of each guest that a failover would start is booted without a network, " +
+          `and deleted again. To leave a guest out, give it the Proxmox tag ${NO_TEST_TAG}.`,
+        "A guest that has only a backup is restored for that, if the backup is at the testing site and there is room.",
+        "A replica on LVM-thin is also compared with its source, which reads all of its data on both nodes.",
+      ]),
       settings.peek(TEST_HOOKSCRIPTS)
         ? "!! Proxmox runs each hookscript as root when its clone starts and stops. Whatever the script does can " +
           "affect the node and the real guests."
-        : "No hookscript is run, so the tests do not show whether a guest would fail at one.",
+        : detail("No hookscript is run, so the tests do not show whether a guest would fail at one."),
     ];
   },
 };

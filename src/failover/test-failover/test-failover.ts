@@ -5,10 +5,11 @@ import { whyNotReached } from "../../cluster/guests/reach.ts";
 import { allowIdMap } from "../../cluster/replicas/id-maps.ts";
 import { attachTestClones, deleteTestClones, mirrorsOf } from "../../directories/clones.ts";
 import { reasonOf, UserError } from "../../errors.ts";
-import { formatGuests, timeSpan } from "../../format.ts";
+import { formatGuests, isWarning, timeSpan } from "../../format.ts";
 import { clock } from "../../host/clock.ts";
 import type { Host } from "../../host/host.ts";
 import { assertNotStopped, interrupted, stopAsked } from "../../host/interrupt.ts";
+import { detail } from "../../host/plan.ts";
 import { poll, waitFor } from "../../host/run.ts";
 import { applySteps, type Step } from "../../host/step.ts";
 import { agreed, type Ui } from "../../host/ui.ts";
@@ -66,9 +67,10 @@ export type GuestResult = TestFailover["guests"][number];
 /** How long a clone may take to boot, unless the user allows more. */
 export const BOOT_MS = 180_000;
 
-export const CLONES_ARE_ISOLATED =
+export const CLONES_ARE_ISOLATED = detail(
   "The clones have no network, no passed-through devices and no host directories. " +
-  "A mirrored bind mount is cloned too. The guests and their replicas are not affected.";
+    "A mirrored bind mount is cloned too. The guests and their replicas are not affected.",
+);
 
 interface CloneOptions {
   readonly waitMs: number;
@@ -80,7 +82,11 @@ interface CloneOptions {
   readonly mustEnd?: () => Promise<boolean>;
 }
 
-export type TestOptions = FailoverOptions & CloneOptions;
+export type TestOptions = FailoverOptions &
+  CloneOptions & {
+    /** A guest that would start without any trouble gets no line before the plan. */
+    readonly warnsOnly?: boolean;
+  };
 
 /**
  * Boots a clone of each replica or backup on the node where a failover would start the guest, one at a time, and deletes it
@@ -124,7 +130,7 @@ export async function testFailovers(
       isTest: true,
       routers,
       unchosen: skippedGuests(options, facts, own),
-    }),
+    }).filter((line) => !options.warnsOnly || isWarning(line)),
     ...placed
       .filter((one) => !clonable.includes(one))
       .map(({ guest }) => `${guest.title} is not tested: only disks on ZFS or LVM-thin can be cloned`),

@@ -1,6 +1,7 @@
 import type { Cluster } from "../../cluster/cluster.ts";
 import { UserError } from "../../errors.ts";
 import type { Host } from "../../host/host.ts";
+import type { PlannedStep } from "../../host/plan.ts";
 import { agreed, type Consent, type Ui } from "../../host/ui.ts";
 import { goesThroughTunnel, readMigration, setMigration } from "../../pve/datacenter.ts";
 import { updateUplinks } from "../../state/records/bandwidth.ts";
@@ -65,11 +66,7 @@ export async function applyShaping(
   return { outcome: "applied", notes: [...warnings, ...notes] };
 }
 
-function planSteps(
-  hosts: readonly string[],
-  known: Uplinks,
-  migration: MigrationPlan,
-): { title: string; why?: string }[] {
+function planSteps(hosts: readonly string[], known: Uplinks, migration: MigrationPlan): PlannedStep[] {
   const rates = hosts.map((name) => {
     const line = known.lines[name];
     return `${name} ${line ? formatRate(line.up) : "as measured for each link"}`;
@@ -77,15 +74,18 @@ function planSteps(
   const shaping = [
     {
       title: `give corosync priority, and limit tailnet traffic to slightly below the upload rate: ${rates.join(", ")}`,
+      plainTitle: "give corosync priority, and limit tailnet traffic to the upload rate",
       why: "otherwise a single backup delays every change in /etc/pve by seconds",
     },
     {
       title: "use BBR for TCP between the nodes, with buffers sized for high latency",
+      isSupporting: true,
       why: "with occasional packet loss, the default CUBIC leaves most of a high-latency link unused",
     },
   ];
   const through = {
     title: "send migrations and replication over the tailnet without SSH (migration: type=insecure)",
+    plainTitle: "send migrations and replication without SSH, as Tailscale encrypts them",
     why: "Tailscale already encrypts this traffic",
   };
   return [...(hosts.length === 0 ? [] : shaping), ...(migration.kind === "set" ? [through] : [])];

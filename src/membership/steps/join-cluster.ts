@@ -265,6 +265,7 @@ export function armGuardStep(spec: GuardSpec, lock: JoinLock): Step {
   return {
     name: "automatic rollback",
     title: "back up the configuration, and arm the automatic rollback",
+    plainTitle: `back up the configuration, and restore it if the join hangs for ${timeSpan(firesAfterMs)}`,
     why: `if the join hangs, ${spec.node} is restored after ${timeSpan(firesAfterMs)}, or ${AFTER_BOOT_S} s after a reboot`,
     usually: "usually 2 s",
     // There is no check: the backup is always made again, because an older one would restore an outdated configuration.

@@ -11,6 +11,7 @@ export function renameDevice(from: string, to: string): Step {
   return {
     name: "tailnet name",
     title: `name this host ${to} in the tailnet as well, unless you have chosen its name there`,
+    plainTitle: `name this host ${to} in the tailnet, which breaks bookmarks and tailscale serve entries with the old name`,
     why: "its tailnet address stays, but bookmarks and tailscale serve entries with the old name stop working",
     usually: "usually 2 s",
     optional: "tailnet name",

@@ -3,6 +3,7 @@ import type { HostsEntry } from "../../cluster/hosts-file.ts";
 import type { Peer } from "../../cluster/peers.ts";
 import type { ClockSync } from "../../host/clock-skew.ts";
 import type { Host, Reader } from "../../host/host.ts";
+import type { Loss } from "../../host/plan.ts";
 import type { Step } from "../../host/step.ts";
 import type { Consent, Ui } from "../../host/ui.ts";
 import type { Beacon, Contact, HostProbe, Mesh, Passwords, Reach, startBeacon } from "../../links/index.ts";
@@ -74,7 +75,7 @@ export interface UpUi extends Ui {
     node: string;
     cluster: ClusterStatus;
     renumberings: readonly { from: number; to: number }[];
-  }) => Promise<string[]>;
+  }) => Promise<Loss[]>;
 }
 
 /** What the phases of `up` share once this host is in the tailnet. */

@@ -8,7 +8,7 @@ import { advised } from "../../host/advised.ts";
 import { readHostsManager } from "../../host/cloud-init.ts";
 import type { Host, Reader } from "../../host/host.ts";
 import { resolveName } from "../../host/network.ts";
-import type { Loss, Note } from "../../host/plan.ts";
+import { detail, type Loss, type Note } from "../../host/plan.ts";
 import { unix } from "../../host/unix-text.ts";
 import { HA_RESOURCES, hasHaResources } from "../../pve/ha/resources.ts";
 import { inStorages } from "../../pve/remote-servers.ts";
@@ -133,9 +133,11 @@ async function loginWarnings(host: Host, { name, address }: HostsEntry): Promise
   );
 }
 
-const MEMBERSHIP =
+const MEMBERSHIP = detail(
   "A node that cannot reach a majority of the cluster has no quorum: it cannot change /etc/pve, and " +
-  "after a reboot it starts only the guests that the setting start-without-quorum covers.";
+    "after a reboot it starts only the guests that the setting start-without-quorum covers.",
+  "Without quorum, a node cannot change /etc/pve, and its guests may not start.",
+);
 
 function ignoredPeer({ name, address, verdict, obstacles }: Peer): Note {
   const seen = (verdict.kind === "unknown" ? verdict.tried : obstacles.map(({ what }) => what)).map(

@@ -2,6 +2,7 @@
 
 import { isSameSite } from "../../cluster/sites/sites.ts";
 import { timeSpan } from "../../format.ts";
+import { detail, type Loss } from "../../host/plan.ts";
 import { inTailnetRange } from "../../ip.ts";
 import { linkAddress, parseCorosyncConf } from "../../pve/corosync/conf.ts";
 import { majorityOf, sumVotes } from "../../pve/quorum.ts";
@@ -41,10 +42,13 @@ function internetWaitMs(settings: Settings): number {
 }
 
 /** The price of the setting wait-for-internet, for a plan. */
-export function describeInternetWait(settings: Settings, node = "a node"): string {
+export function describeInternetWait(settings: Settings, node = "a node"): Loss {
   const waitMs = internetWaitMs(settings);
-  return waitMs === 0
-    ? `If ${node} boots without internet, it starts its guests after about a minute, also those that were failed over.`
-    : `If ${node} boots without internet, its guests stay off for up to ${timeSpan(waitMs)}, except its router and DNS. ` +
-        `The setting ${WAIT_FOR_INTERNET.key} changes that time.`;
+  if (waitMs === 0)
+    return `If ${node} boots without internet, it starts its guests after about a minute, also those that were failed over.`;
+  return detail(
+    `If ${node} boots without internet, its guests stay off for up to ${timeSpan(waitMs)}, except its router and DNS. ` +
+      `The setting ${WAIT_FOR_INTERNET.key} changes that time.`,
+    `After a boot without internet, most guests stay off for up to ${timeSpan(waitMs)}.`,
+  );
 }

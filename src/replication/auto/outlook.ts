@@ -3,7 +3,7 @@
 import { dirname } from "node:path/posix";
 import { capacityAfter, poolTitle, snapshotNeeds } from "../../cluster/storages/space.ts";
 import { counted, size } from "../../format.ts";
-import type { Loss, Note } from "../../host/plan.ts";
+import { detail, type Loss, type Note } from "../../host/plan.ts";
 import { type Capacity, percentOf, roomBefore } from "../../space/limits.ts";
 import { RESTORE_POINTS } from "../../state/settings/keys.ts";
 import { nameOnTarget } from "../../storage/names.ts";
@@ -65,14 +65,15 @@ export function outlookNotes(pools: readonly PoolOutlook[]): Loss[] {
     `when a pool is ${percentOf("history")} % full, and tailmox replicate shows how much history each guest has.`;
   const note: Note = {
     code: "pool-outlook",
-    subjects: pools.map((one) => {
-      const lacksHistory = one.historyDays !== null && one.historyDays < FEW_DAYS;
-      return `${one.node} ${one.pool}${raisesAlert(one) ? " alert" : ""}${lacksHistory ? " no-history" : ""}`;
-    }),
+    subjects: pools.map(
+      (one) =>
+        `${one.node} ${one.pool}${raisesAlert(one) ? " alert" : ""}${lacksHistory(one) ? " no-history" : ""}`,
+    ),
     bytes: pools.map(({ totalBytes, freeBytes }) => totalBytes - freeBytes),
     lines: ["After the initial sync:", ...rows],
+    ...(!pools.some((one) => raisesAlert(one) || lacksHistory(one)) && { brief: [] }),
   };
-  return [note, ...(pools.some(({ historyDays }) => historyDays !== null) ? [assumption] : [])];
+  return [note, ...(pools.some(({ historyDays }) => historyDays !== null) ? [detail(assumption)] : [])];
 }
 
 function raisesAlert(pool: PoolOutlook): boolean {
@@ -80,6 +81,10 @@ function raisesAlert(pool: PoolOutlook): boolean {
 }
 
 const FEW_DAYS = 2;
+
+function lacksHistory({ historyDays }: PoolOutlook): boolean {
+  return historyDays !== null && historyDays < FEW_DAYS;
+}
 
 function amountOf(days: number): string {
   if (days < FEW_DAYS) return "hardly any history";

@@ -6,13 +6,13 @@ import { NO_REPLICA_TAG, readRecords } from "../../cluster/replicas/remembered.t
 import { UserError } from "../../errors.ts";
 import { formatGuests, size } from "../../format.ts";
 import type { Host } from "../../host/host.ts";
-import type { Loss, Note } from "../../host/plan.ts";
+import { detail, type Loss, type Note } from "../../host/plan.ts";
 import { onlineNode } from "../../quorum/splits/online.ts";
 import { skipSteps } from "../../replica-plan/skip.ts";
 import { AUTO_REPLICATE, REPLICATE_SCHEDULE, REPLICATE_THIN } from "../../state/settings/keys.ts";
 import type { Settings } from "../../state/settings/settings.ts";
 import { needsRate } from "../../storage/admission/link.ts";
-import { GIVE_UP_NOTE } from "../../storage/thin/part.ts";
+import { FULL_POOL } from "../../storage/thin/part.ts";
 import { offloadWarnings } from "../../tailnet/cli/offload.ts";
 import { leftOutLines } from "../left-out.ts";
 import { describeTransfer, type PlannedSync, syncNotes } from "../plan.ts";
@@ -39,7 +39,7 @@ interface Skipped {
 /** Throws E_BANDWIDTH_UNKNOWN if nothing would keep the syncs from saturating the uplink. */
 export async function previewAuto(cluster: Cluster, settings: Settings, before: Settings): Promise<Preview> {
   const optsIn = settings.get(REPLICATE_THIN) && !before.peek(REPLICATE_THIN);
-  const ofThin = optsIn ? [WITH_THIN, GIVE_UP_NOTE] : [];
+  const ofThin = optsIn ? [WITH_THIN, FULL_POOL] : [];
   if (!settings.get(AUTO_REPLICATE))
     return {
       losses: before.peek(AUTO_REPLICATE) ? [SWITCHED_OFF] : ofThin,
@@ -95,8 +95,8 @@ export async function previewAuto(cluster: Cluster, settings: Settings, before: 
     ...(await offloadWarnings([...senders, ...planned.map(({ facts }) => facts.target)])),
     ...syncNotes(planned, `set ${REPLICATE_SCHEDULE.key} beforehand`),
     ...(planned.some(({ sync }) => sync.isThin) ? [] : ofThin),
-    `New guests follow within 5 min, unless they have the tag ${NO_REPLICA_TAG}.`,
-    ...(view.config.jobs.length > 0 ? [EXISTING_JOBS] : []),
+    detail(`New guests follow within 5 min, unless they have the tag ${NO_REPLICA_TAG}.`),
+    ...(view.config.jobs.length > 0 ? [detail(EXISTING_JOBS)] : []),
   ];
   return { losses, planned, skipped, pools };
 }
@@ -114,10 +114,12 @@ function transferNotes(planned: readonly PlannedSync[]): Note[] {
     code: "initial-sync",
     subjects: own.map(({ facts, sync }) => `${facts.guest.id} ${link} ${sync.only ?? "always"}`),
     bytes: own.map(({ sync }) => sync.leftBytes),
+    target: own[0]?.facts.target.name,
     lines: [
       `Send ${describeTransfer(own)}`,
       ...own.map(({ facts, sync }) => `   ${facts.guest.title}: ${size(sync.leftBytes)}`),
     ],
+    brief: [`Send ${describeTransfer(own)}.`],
   }));
 }
 

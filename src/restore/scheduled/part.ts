@@ -9,9 +9,10 @@ import { planBackups } from "../../backups/promises.ts";
 import type { Cluster } from "../../cluster/cluster.ts";
 import { readClusterFacts } from "../../cluster/guests/cluster-facts.ts";
 import { nodesWithZfs } from "../../cluster/storages/kinds.ts";
-import { counted } from "../../format.ts";
+import { counted, formatGuests } from "../../format.ts";
 import { clock } from "../../host/clock.ts";
 import { mapPerNode } from "../../host/limit.ts";
+import { detail, type Loss } from "../../host/plan.ts";
 import { isUnitBusy } from "../../host/unit.ts";
 import type { Part, PartContext } from "../../parts/part.ts";
 import { backgroundStep, nodeObstacle, type ScheduledUnit } from "../../parts/runner.ts";
@@ -124,7 +125,7 @@ async function heldUp(cluster: Cluster, { retention, runs, troubles, due }: Duti
     .map(({ id }) => ({ subject: id, task: "take", cause: "waiting", reason, sinceMs, triedMs: sinceMs }));
 }
 
-async function previewPoints({ cluster, settings }: PartContext): Promise<string[]> {
+async function previewPoints({ cluster, settings }: PartContext): Promise<Loss[]> {
   const retention = retentionIn(settings);
   if (!retention)
     return [
@@ -142,13 +143,27 @@ async function previewPoints({ cluster, settings }: PartContext): Promise<string
   const expecting = guests.filter((guest) => !doesWithoutPoints(guest));
   const backedUp = await readBackedUp(cluster, settings);
   const surplus = guests.flatMap(({ points }) => surplusOf(retention, points, clock.now()));
+  const unfit = expecting.flatMap((guest) => {
+    const obstacle = whyNoPoints({ ...guest, isUnwatched: false });
+    const isCovered = backedUp.includes(guest.id) && whyNoDriver(guest) !== undefined;
+    return obstacle
+      ? { guest, why: `${obstacle.why}. Instead, ${isCovered ? NIGHTLY_BACKUP : obstacle.instead}` }
+      : [];
+  });
   return [
-    `Each guest gets a snapshot every ${LENGTHS[retention.period].noun}, beginning now. ` +
-      `To leave a guest out, give it the Proxmox tag ${NO_POINTS_TAG}.`,
-    "tailmox restore lists these points, and the web interface does not." +
-      (nodesWithZfs(config).length > 0 ? " On ZFS, a rollback there deletes the later ones." : ""),
-    "The points take space on the guest's node and on the nodes with its replicas. They are not a backup, " +
-      "because root on any node can delete all of them.",
+    detail(
+      [
+        `Each guest gets a snapshot every ${LENGTHS[retention.period].noun}, beginning now. ` +
+          `To leave a guest out, give it the Proxmox tag ${NO_POINTS_TAG}.`,
+        "tailmox restore lists these points, and the web interface does not.",
+        "The points take space on the guest's node and on the nodes with its replicas. They are not a backup, " +
+          "because root on any node can delete all of them.",
+      ],
+      "They take space, and are not a backup: root on any node can delete them.",
+    ),
+    ...(nodesWithZfs(config).length > 0
+      ? ["On ZFS, a rollback in the web interface deletes the later points."]
+      : []),
     ...describeListLimit(guests, retention),
     ...(surplus.length > 0
       ? [
@@ -165,17 +180,15 @@ async function previewPoints({ cluster, settings }: PartContext): Promise<string
     ...(expecting.some(({ isUnwatched }) => isUnwatched)
       ? ["!! A guest on LVM-thin gets no points until it is replicated (see tailmox replicate)."]
       : []),
-    ...expecting.flatMap((guest) => {
-      const unfit = whyNoPoints({ ...guest, isUnwatched: false });
-      const isCovered = backedUp.includes(guest.id) && whyNoDriver(guest) !== undefined;
-      return unfit
-        ? `!! No points are taken of ${guest.title}: ${unfit.why}. Instead, ${isCovered ? NIGHTLY_BACKUP : unfit.instead}.`
-        : [];
+    ...[...Map.groupBy(unfit, ({ why }) => why)].map(([why, own]) => {
+      const which =
+        own.length === 1 ? own[0]?.guest.title : `any of ${formatGuests(own.map(({ guest }) => guest.id))}`;
+      return `!! No points are taken of ${which}: ${why}.`;
     }),
   ];
 }
 
-function describeListLimit(guests: readonly PointGuest[], { counts }: Retention): string[] {
+function describeListLimit(guests: readonly PointGuest[], { counts }: Retention): Loss[] {
   const disks = guests
     .flatMap((guest) => guest.disks)
     .filter(({ dataset }) => dataset && propertiesOn([dataset]).hasLimitedList);
@@ -188,7 +201,7 @@ function describeListLimit(guests: readonly PointGuest[], { counts }: Retention)
     ? [
         `!! ${limit} Your guests have ${disks.length}, so their oldest points may give way (tailmox help space).`,
       ]
-    : [`${limit} With more, the oldest points give way.`];
+    : [detail(`${limit} With more, the oldest points give way.`)];
 }
 
 /** It has the same words before and after setup has switched that setting on, so that setup need not ask again. */

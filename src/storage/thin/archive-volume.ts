@@ -63,6 +63,7 @@ function stepFor(node: Host, pool: ThinPool): Step {
   return {
     name: `archives on ${node.name}`,
     title,
+    plainTitle: title,
     why: "Its root file system may be too small for them. The volume takes only as much of the pool as it holds.",
     usually: "usually 10 s, and 1 min for each 5 GB of archives",
     async do() {

@@ -1,4 +1,5 @@
 import type { Reader } from "../../host/host.ts";
+import { detail } from "../../host/plan.ts";
 import { isInstalledProgram } from "../../host/program.ts";
 import { isOutdated, type Service, updateService } from "../../host/service.ts";
 import { isActiveOrMasked, unitPath } from "../../host/unit.ts";
@@ -15,6 +16,11 @@ export const GIVE_UP_NOTE =
   `At ${percentOf("sync")} %, syncs into the pool wait, and a pool in which guests run gives up its points. ` +
   `At ${percentOf("guests")} %, that pool also gives up points from before an unusual change, sync snapshots, ` +
   "and replicas whose guest's node has the same data. tailmox never deletes saved data.";
+
+export const FULL_POOL = detail(
+  GIVE_UP_NOTE,
+  `A full thin pool stops its guests. From ${percentOf("history")} %, tailmox deletes restore points, and at last replicas (tailmox help space).`,
+);
 
 export const THIN_SERVICE: Service = {
   unit: THIN_UNIT,

@@ -2,13 +2,14 @@
 
 import { throwAll, UserError } from "../../errors.ts";
 import type { Reader } from "../../host/host.ts";
+import { detail, type Loss } from "../../host/plan.ts";
 import { snapshotNames } from "../../pve/guests/config.ts";
 import type { GuestSetup } from "../../pve/guests/guest.ts";
 import { COUNT_LIMITS, countFrom, describeCount, renewalAdvice } from "../../storage-tools/lvm/counters.ts";
 import { type LvName, lvPath } from "../../storage-tools/lvm/list.ts";
 import { escaped, LONGEST_GROUP } from "../../storage-tools/lvm/names.ts";
 import { thinObstacles } from "../../storage-tools/lvm/support.ts";
-import { GIVE_UP_NOTE } from "./part.ts";
+import { FULL_POOL } from "./part.ts";
 import type { ThinNode } from "./pools.ts";
 
 /** Throws E_COPY_STORAGE for an unsafe kernel on one of these nodes. */
@@ -72,14 +73,21 @@ export async function assertCountLeft(
   }
 }
 
-export function thinNotes(guest: GuestSetup): string[] {
+// These are constants, so that a plan can drop the repetitions for several guests.
+const PAUSES = detail(
+  "On LVM-thin, each sync briefly freezes or pauses the guest for a snapshot. A guest with a job also gets the scheduled restore points, if you have set any. More: tailmox help lvm-thin",
+  "On LVM-thin, each sync briefly freezes or pauses the guest.",
+);
+const OWN_SNAPSHOTS = detail("Snapshots that you take in Proxmox are not replicated on LVM-thin.");
+
+export function thinNotes(guest: GuestSetup): Loss[] {
   const { title, home, ha } = guest;
   const snapshots = snapshotNames(guest).join(", ");
   return [
-    "On LVM-thin, each sync briefly freezes or pauses the guest for a snapshot. A guest with a job also gets the scheduled restore points, if you have set any. More: tailmox help lvm-thin",
-    GIVE_UP_NOTE,
+    PAUSES,
+    FULL_POOL,
     snapshots === ""
-      ? "Snapshots that you take in Proxmox are not replicated on LVM-thin."
+      ? OWN_SNAPSHOTS
       : `!! The snapshots of ${title} are not replicated, and exist only on ${home}: ${snapshots}.`,
     ...(ha === undefined
       ? []

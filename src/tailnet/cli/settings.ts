@@ -25,6 +25,7 @@ export function changeSetting(setting: HurtfulSetting, { mayLoseSsh }: { mayLose
   return {
     name: `disable ${name}`,
     title: off,
+    plainTitle: `turn off the setting ${name} of Tailscale`,
     why: `with this setting enabled, ${why}`,
     usually: "usually under 1 s",
     check: async (host) => {

@@ -32,7 +32,7 @@ test.each([PAIR, { ...PAIR, storage: "thin" } as const, THREE])(
       const guide = owner(sim);
       await runSetup(sim, { guide, skip });
       expect(guide.asked.filter((one) => one.includes("Continue"))).toHaveLength(1);
-      expect(sim.output.join("\n")).toMatch(/Directories:\n.*\/srv\/photos/);
+      expect(sim.output.join("\n")).toMatch(/other directories to another site.*\n.*\/srv\/photos/);
       expect(sim.output.filter((line) => /will lack|needs a backup/.test(line))).toEqual([]);
       await sim.wait(1_200_000);
       await sim.applySettings();

@@ -135,7 +135,7 @@ test.each([
           idsWith("partial-replica"),
           idsWith("none"),
         ];
-        const [join = "", setup = ""] = screen.split("What the cluster has, and what it lacks");
+        const [join = "", setup = ""] = screen.split("Plan for the cluster");
         expect(named(join, "if there is room for it:")).toEqual(replicated);
         expect(named(join, "Not protected by a replica:")).toEqual(none);
         // A bind mount gets a mirror instead.

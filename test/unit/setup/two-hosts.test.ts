@@ -7,19 +7,7 @@ import * as notify from "../../../src/monitor/notify.ts";
 import { readStatus } from "../../../src/status/overview.ts";
 import { commandsUnder } from "../../manual/blocks.ts";
 import { type Simulator, simulate } from "../../sim/simulator.ts";
-import type { SimNode } from "../../sim/world.ts";
-import { newOwner, prepareSetup, typeSetup } from "./typed.ts";
-
-function giveName(host: SimNode, name: string): void {
-  for (const path of host.find(`/etc/pve/nodes/${host.name}`)) {
-    host.write(path.replace(host.name, name), host.read(path));
-    host.write(path, undefined);
-  }
-  host.write("/etc/hostname", `${name}\n`);
-  host.write("/etc/hosts", host.read("/etc/hosts")?.replaceAll(host.name, name));
-  host.name = name;
-  host.sync();
-}
+import { giveName, newOwner, prepareSetup, typeSetup } from "./typed.ts";
 
 async function dissolveAsTheManualSays(sim: Simulator): Promise<void> {
   const options = { yes: true, dryRun: false, tailscale: false, acceptRisks: [] };
@@ -55,7 +43,7 @@ test(
       expect([first.outcome, second.outcome]).toEqual(["needs another node", "complete"]);
       expect(asked.length).toBeLessThanOrEqual(12);
       expect([sim.runningOn("100"), sim.runningOn("101")]).toEqual([["pve1"], ["pve2"]]);
-      expect(second.screen).toMatch(/Can be protected by a replica.*join through pve1: joined/s);
+      expect(second.screen).toMatch(/Can be protected by a replica.*Verify +ok/s);
       expect(second.screen).toMatch(/primary-site +done +site1 .*test-failover +done +2 guests started/s);
       expect(second.screen).toContain("make the site of pve1 the primary site");
       expect(second.screen).toMatch(/If pve1 fails:\n +ssh root@100.64.0.2 /);

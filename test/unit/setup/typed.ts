@@ -85,6 +85,18 @@ export async function typeSetup(
   return seen;
 }
 
+/** Renames a host before its setup, as if it had been installed with that name. */
+export function giveName(host: SimNode, name: string): void {
+  for (const path of host.find(`/etc/pve/nodes/${host.name}`)) {
+    host.write(path.replace(host.name, name), host.read(path));
+    host.write(path, undefined);
+  }
+  host.write("/etc/hostname", `${name}\n`);
+  host.write("/etc/hosts", host.read("/etc/hosts")?.replaceAll(host.name, name));
+  host.name = name;
+  host.sync();
+}
+
 const tagged = new WeakSet<SimNode>();
 
 /** Returns the owner's visit to the admin console, after which the host has its tag. */

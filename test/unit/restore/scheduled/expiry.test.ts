@@ -1,4 +1,5 @@
 import { expect, test } from "bun:test";
+import { linesOf } from "../../../../src/host/plan.ts";
 import { restorePointsPart } from "../../../../src/restore/index.ts";
 import { runScheduledPoints } from "../../../../src/services/restore-points.ts";
 import { FAILOVERS_FILE, type StoredFailover } from "../../../../src/state/records/failover-format.ts";
@@ -159,9 +160,9 @@ test.each([
 ])("the preview of %s says whether the guest is deleted now", (value, isDeleted) =>
   withDeleted(async (sim) => {
     const lines = await preview(sim, value);
-    expect(lines?.some((line) => line.includes("deletes the disks of deleted guest 100 on pve2"))).toBe(
-      isDeleted,
-    );
+    expect(
+      linesOf(lines ?? []).some((line) => line.includes("deletes the disks of deleted guest 100 on pve2")),
+    ).toBe(isDeleted);
   }),
 );
 

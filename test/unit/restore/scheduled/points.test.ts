@@ -1,4 +1,5 @@
 import { expect, test } from "bun:test";
+import { linesOf } from "../../../../src/host/plan.ts";
 import { restorePointsPart } from "../../../../src/restore/index.ts";
 import { FAILOVERS_FILE } from "../../../../src/state/records/failover-format.ts";
 import { QUEUE_FILE } from "../../../../src/state/records/initial-syncs.ts";
@@ -394,5 +395,5 @@ test("the preview and the findings name the guests that cannot have points, and 
       "2 existing points",
       "guest 101: mp0 is the passed-through disk",
     ])
-      expect(lines?.join("\n")).toContain(words);
+      expect(linesOf(lines ?? []).join("\n")).toContain(words);
   }));
