@@ -3,6 +3,7 @@
 import { OPEN_TUNNEL } from "../cluster/guest-network/services.ts";
 import { whyRouter, whyUnreachable } from "../cluster/guests/reach.ts";
 import { formatGuests } from "../format.ts";
+import { type Detail, detail } from "../host/plan.ts";
 import { SPLIT_TRUNKS } from "../placement/checks/site-bound.ts";
 import {
   type Card,
@@ -21,28 +22,28 @@ export function lanTitle({ subnet, vlan }: Pick<Lan, "subnet" | "vlan">): string
   return vlan === undefined ? subnet : `${subnet} (VLAN ${vlan})`;
 }
 
-export function describeLans({ lans, cards }: NetworkTable, postponed: readonly string[]): string[] {
+export function describeLans({ lans, cards }: NetworkTable): string[] {
   const lines = lans.map((lan) => {
     const nodes = Object.keys(lan.bridges).join(", ") || "no node";
     const kept = guestsOf(cards.filter((card) => card.lan === lan.id && card.address && !card.refusal));
     const router = gatewayNodeOf(lan);
     return `  ${lanTitle(lan)} on ${nodes}, gateway ${lan.gateway}${router ? ` (${router} itself)` : ""}${kept && `: ${kept}`}`;
   });
-  const withGuests = lans.filter(({ id }) => cards.some(({ lan }) => lan === id)).map(({ subnet }) => subnet);
-  const warnings = postponed
-    .filter((subnet) => withGuests.includes(subnet))
-    .map(
-      (subnet) =>
-        `!! The guests of ${subnet} are not reachable at another site until the tailnet policy has rules for them. To add those, run tailmox setup once more, and select guest-network.`,
-    );
-  return ["LANs, and the guests that will keep their address:", ...lines, ...warnings];
+  return ["LANs, and the guests that will keep their address:", ...lines];
 }
 
-export function describeReach({ lans }: NetworkTable): string[] {
-  const subnets = [...new Set(lans.map(({ subnet }) => subnet))].join(", ");
+export function subnetsWithGuests({ lans, cards }: NetworkTable): string[] {
   return [
-    `While a guest is offsite, its address is advertised on the tailnet. Every device that the tailnet policy allows to reach that address can then connect to the guest, which sees it as its own gateway. No other address of ${subnets} is advertised.`,
+    ...new Set(lans.filter(({ id }) => cards.some(({ lan }) => lan === id)).map(({ subnet }) => subnet)),
   ];
+}
+
+export function describeReach({ lans }: NetworkTable): Detail {
+  const subnets = [...new Set(lans.map(({ subnet }) => subnet))].join(", ");
+  return detail(
+    `While a guest is offsite, its address is advertised on the tailnet. Every device that the tailnet policy allows to reach that address can then connect to the guest, which sees it as its own gateway. No other address of ${subnets} is advertised.`,
+    "An offsite guest's address is advertised on the tailnet, so every device that the policy allows can connect to the guest.",
+  );
 }
 
 export function warningsOf({

@@ -5,6 +5,7 @@ import { assertSameNodes } from "../cluster/membership.ts";
 import { withShownLock } from "../cluster/shown-lock.ts";
 import { afterChanges, UserError } from "../errors.ts";
 import { counted } from "../format.ts";
+import { detail } from "../host/plan.ts";
 import { applySteps, type Step } from "../host/step.ts";
 import { agreed, type Consent, type Ui } from "../host/ui.ts";
 import { requestPart } from "../parts/steps.ts";
@@ -12,7 +13,7 @@ import { NETWORK_FILE, NETWORK_STATE, type NetworkTable, readNetwork } from "../
 import { NETWORK_UNIT } from "../state/records/network-status.ts";
 import { type EnableFacts, readEnableFacts, withFacts } from "./enable-facts.ts";
 import { reconnectSteps } from "./enable-late.ts";
-import { describeLans, describeReach, warningsOf } from "./enable-report.ts";
+import { describeLans, describeReach, subnetsWithGuests, warningsOf } from "./enable-report.ts";
 import type { GivenLan } from "./learn/segments.ts";
 import { networkServicePart } from "./unit.ts";
 import { untilServing } from "./wait.ts";
@@ -20,10 +21,13 @@ import { untilServing } from "./wait.ts";
 interface EnableOptions extends Consent {
   /** The LANs that cannot be discovered, from --lan. */
   readonly lans?: readonly GivenLan[];
-  /** It is called with the LANs' subnets once the owner has agreed, so that the tailnet policy can get its rules first. */
-  readonly preparePolicy?: (subnets: readonly string[]) => Promise<void>;
-  /** Those of the subnets for which `preparePolicy` is not going to add rules. */
-  readonly postponed?: (subnets: readonly string[]) => readonly string[];
+  /**
+   * It is called once the owner has agreed, so that the tailnet policy can get its rules first. It gets the subnets of all
+   * LANs, and of those with guests.
+   */
+  readonly preparePolicy?: (subnets: readonly string[], withGuests: readonly string[]) => Promise<void>;
+  /** The subnets for which the policy has its rules, if the owner has to add those of any other by hand. */
+  readonly approved?: readonly string[] | undefined;
 }
 
 /** The `result` of `tailmox network enable --json`. */
@@ -51,20 +55,26 @@ export async function enableNetwork(cluster: Cluster, options: EnableOptions, ui
     return { outcome: "nothing to do", warnings };
   }
   const subnets = [...new Set(table.lans.map(({ subnet }) => subnet))];
+  const withGuests = subnetsWithGuests(table);
+  const lacking = withGuests.filter((subnet) => options.approved?.includes(subnet) === false);
   const paragraphs = [
-    describeLans(table, options.postponed?.(subnets) ?? []),
+    detail(describeLans(table)),
+    ...lacking.map(
+      (subnet) =>
+        `!! The guests of ${subnet} are not reachable at another site until the tailnet policy has rules for them, so it needs one more change.`,
+    ),
     describeReach(table),
-    [facts.policy.lines.join(" ")],
-    ...warnings.map((warning) => [`!! ${warning}`]),
+    detail(facts.policy.lines.join(" ")),
+    ...warnings.map((warning) => `!! ${warning}`),
   ];
   const plan = {
     command: ["network enable", ...(options.lans ?? []).map(lanFlag)].join(" "),
     title: `Plan to let the guests of "${status.name}" keep their addresses at other sites`,
     steps,
-    losses: paragraphs.flatMap((lines) => ["", ...lines]),
+    losses: paragraphs.flatMap((paragraph) => ["", paragraph]),
   };
   if (!(await agreed(plan, options, ui))) return { outcome: "dry run", warnings };
-  await options.preparePolicy?.(subnets);
+  await options.preparePolicy?.(subnets, withGuests);
   const reached = nodes.map(({ host }) => host);
   const lock = { purpose: "is enabling the guest network", nodes: status.members, reached };
   await withShownLock(cluster, ui.progress, lock, async () => {

@@ -12,6 +12,7 @@
  */
 
 export { enableNetwork } from "./enable.ts";
+export { subnetsWithGuests } from "./enable-report.ts";
 export {
   discoverOwnLans,
   nodeLansPart,

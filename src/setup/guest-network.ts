@@ -3,7 +3,13 @@
 import type { Cluster } from "../cluster/cluster.ts";
 import { UserError } from "../errors.ts";
 import { counted, formatGuests } from "../format.ts";
-import { discoverOwnLans, enableNetwork, readApprovedSubnets } from "../guest-network/index.ts";
+import {
+  discoverOwnLans,
+  enableNetwork,
+  readApprovedSubnets,
+  subnetsWithGuests,
+} from "../guest-network/index.ts";
+import { detail } from "../host/plan.ts";
 import { contains } from "../ip.ts";
 import { openNodes } from "../pve/nodes.ts";
 import { NETWORK_STATE, readNetwork } from "../state/records/network.ts";
@@ -41,7 +47,10 @@ export const networkStage: Stage = {
     `let guests keep their IP address at another site${(await pastedSubnets(setup)).length > 0 ? "" : ", and add the rules for that to the tailnet policy"}`,
   covers: ["enable-network"],
   notes: [
-    "With the guest network, move guests between sites with tailmox migrate, and not in the web interface.",
+    detail(
+      "With the guest network, move guests between sites with tailmox migrate, and not in the web interface.",
+      "Then move guests with tailmox migrate, and not in the web interface.",
+    ),
   ],
   async inspect(facts, setup) {
     const table = await readNetwork(setup.cluster.here);
@@ -69,15 +78,13 @@ export const networkStage: Stage = {
         state: "missing",
         detail: `enabled, but routes in ${open.join(", ")} are not known to be approved`,
       };
-    const lacking = table.lans
-      .filter(({ id, subnet }) => postponed.includes(subnet) && table.cards.some(({ lan }) => lan === id))
-      .map(({ subnet }) => subnet);
+    const lacking = subnetsWithGuests(table).filter((subnet) => postponed.includes(subnet));
     if (lacking.length === 0)
       return { state: "done", detail: `enabled for ${counted(table.lans.length, "LAN")}${caveat}` };
-    const detail = `enabled; for the guests of ${[...new Set(lacking)].join(", ")}, select it in another run of setup`;
+    const advice = `enabled; for the guests of ${lacking.join(", ")}, select it in another run of setup`;
     return {
       state: setup.guide || setup.tailnet.keysFor(DEFAULT_TAG) ? "missing" : "done",
-      detail,
+      detail: advice,
       isEnough: true,
     };
   },
@@ -87,18 +94,19 @@ export const networkStage: Stage = {
     const wasEnabled = (await readNetwork(cluster.here)) !== undefined;
     const approvedSubnets: string[] = [];
     let postponedSubnets: string[] | undefined;
-    // The first host could not know the LANs of the others, and their guests must not cost everybody a second paste.
     const isPasted = (subnet: string) => pasted.includes(subnet);
-    const postponed = (subnets: readonly string[]) =>
-      subnets.some(isPasted) ? subnets.filter((one) => !isPasted(one)) : [];
-    const preparePolicy = async (subnets: readonly string[]) => {
-      if (postponed(subnets).length > 0) postponedSubnets = postponed(subnets);
-      if (subnets.some(isPasted)) approvedSubnets.push(...subnets.filter(isPasted));
-      else if (subnets.length === 0 || (await tailnet.allow({ guests: { subnets, users: GUEST_USERS } })))
-        approvedSubnets.push(...subnets);
-      else if (!options.dryRun) ui.progress.note(WITHOUT_RULES);
+    const allow = (subnets: readonly string[]) => tailnet.allow({ guests: { subnets, users: GUEST_USERS } });
+    const preparePolicy = async (subnets: readonly string[], withGuests: readonly string[] = subnets) => {
+      const [known, added] = [subnets.filter(isPasted), subnets.filter((one) => !isPasted(one))];
+      // The first host could not know the LANs of the others, but a LAN without guests is not worth a second paste.
+      const isNeeded = added.some((one) => known.length === 0 || withGuests.includes(one));
+      const isAllowed = isNeeded && (await allow(subnets));
+      approvedSubnets.push(...(isAllowed ? subnets : known));
+      if (!isAllowed && known.length > 0 && added.length > 0) postponedSubnets = added;
+      if (isNeeded && !isAllowed && known.length === 0 && !options.dryRun) ui.progress.note(WITHOUT_RULES);
     };
-    const { outcome } = await enableNetwork(cluster, { ...options, preparePolicy, postponed }, ui);
+    const approved = pasted.length > 0 ? pasted : undefined;
+    const { outcome } = await enableNetwork(cluster, { ...options, preparePolicy, approved }, ui);
     if (outcome === "nothing to do") {
       const lans = (await readNetwork(cluster.here))?.lans ?? [];
       await preparePolicy([...new Set(lans.map(({ subnet }) => subnet))]);

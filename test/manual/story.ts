@@ -2,7 +2,6 @@
 import { expect } from "bun:test";
 import { cutRole, heal, setLink } from "../../lab/fabric/relay-control.ts";
 import { bootHost, switchOn } from "../../lab/machines/boot.ts";
-import { entering } from "../../lab/machines/exec.ts";
 import { writeHostFile } from "../../lab/machines/files.ts";
 import { crashHost, shutdownHost } from "../../lab/machines/power.ts";
 import { createAuthKey } from "../../lab/tailnet/auth-key.ts";
@@ -10,13 +9,11 @@ import { loginServer } from "../../lab/tailnet/login-server.ts";
 import { poll } from "../../src/host/run.ts";
 import { type DefaultHosts, HOSTS, prepareDefaultHosts } from "../real/default-hosts.ts";
 import { scriptFile } from "../real/linux-guests.ts";
-import { answerWithEnter } from "../real/setup-with-enter.ts";
 import { busyBoxIn } from "../real/writing-guests.ts";
 import { untilSaved } from "../scenarios/failovers.ts";
 import type { Fixture } from "../scenarios/fixture.ts";
 import { until, untilWritable } from "../scenarios/lan-site.ts";
 import { AT_HOME, AT_PARENTS, expectBelongings, runBackupJobs, STARTED_BY_HAND } from "./belongings.ts";
-import { runOnTerminal } from "./terminal.ts";
 
 /** The lab's name for the host that shows this name in its prompt, once the join has renamed the second. */
 export const HOST_OF_PROMPT: Readonly<Record<string, string>> = { pve: "first", pve2: "second" };
@@ -67,12 +64,6 @@ const untilAdvertised = (lab: Fixture) =>
 const inGuest = (lab: Fixture, host: string, script: string) =>
   lab.sh(host, `lxc-attach 100 -- /bin/sh -c 'PATH=/bin; ${script}'`);
 
-/** The keys that leave one stage selected in setup's list. */
-function selectOnly(stage: string, question: string): string {
-  const rows = question.split("\n").filter((row) => /[◻◼]/.test(row));
-  return `${rows.map((row) => (row.includes(stage) === row.includes("◼") ? "" : " ")).join("\x1b[B")}\r`;
-}
-
 export const ACTIONS: Readonly<Record<string, (hosts: DefaultHosts) => Promise<unknown>>> = {
   async "install tailmox on both hosts"({ lab, install }) {
     for (const host of HOSTS) expect(await lab.sh(host, install)).toContain("Next: tailmox setup");
@@ -80,18 +71,6 @@ export const ACTIONS: Readonly<Record<string, (hosts: DefaultHosts) => Promise<u
 
   "the test message has arrived": ({ lab }) =>
     lab.sh("hooks", "grep 'Test of the tailmox monitor' /root/told"),
-
-  async "setup runs again, for the guests of pve2"(hosts) {
-    const { plan, host } = hosts.lab;
-    const answer = (question: string, screen: readonly string[]) =>
-      question.includes("Which stages")
-        ? selectOnly("guest-network", question)
-        : answerWithEnter(hosts, "second", question, screen);
-    const typed = `tailmox setup --login-server ${loginServer(plan)}`;
-    const { screen } = await runOnTerminal(await entering(plan, host("second")), typed, answer);
-    console.log(screen.join("\n"));
-    expect(screen.join("\n")).toMatch(/guest-network +done +enabled for 2 LANs/);
-  },
 
   async "each node writes 1 MB to /etc/pve, and the other reads it"({ lab }) {
     for (const [writer, reader] of [HOSTS, ["second", "first"]] as const) {

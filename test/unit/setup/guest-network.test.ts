@@ -33,6 +33,8 @@ function addStatic(sim: Simulator, id: string, address: string, on = "pve1", rep
 interface Story {
   readonly policy?: string;
   readonly equalSubnets?: boolean;
+  /** On the second host, the owner answers "I will add them later". */
+  readonly pastesOnce?: boolean;
   readonly before?: (sim: Simulator) => Promise<unknown>;
 }
 
@@ -44,7 +46,7 @@ interface Seen {
 
 /** At home, 100 has a static address, 101 uses DHCP, and the VM 102 does not show what it does. */
 function afterSetup(
-  { policy, equalSubnets = false, before }: Story,
+  { policy, equalSubnets = false, pastesOnce = false, before }: Story,
   check: (sim: Simulator, seen: Seen) => Promise<void>,
 ) {
   return simulate({ ...LAYOUT, equalSubnets }, async (sim) => {
@@ -60,7 +62,8 @@ function afterSetup(
       paste: async (what) => ((text) => policy ?? text)(await enter.paste(what)),
     };
     const first = (await typeSetup(sim, sim.node("pve1"), guide, {})).screen;
-    const second = await typeSetup(sim, sim.node("pve2"), guide, { join: "pve1" });
+    const later: Guide = { ...guide, pick: (question, labels) => guide.pick(question, labels.slice(-1)) };
+    const second = await typeSetup(sim, sim.node("pve2"), pastesOnce ? later : guide, { join: "pve1" });
     await check(sim, { first, second, asked });
   });
 }
@@ -99,8 +102,19 @@ test("with a new tailnet's policy, the first paste has the rules, and Enter enab
     expect(advertisersOf(sim, ADDRESS)).toEqual(["pve2"]);
   }));
 
-test("the guests of a subnet that the first paste could not know are named, until setup has added it", () =>
-  afterSetup({ before: (sim) => addStatic(sim, "200", "192.168.2.60", "pve2") }, async (sim, { second }) => {
+const addOffsiteGuest = (sim: Simulator) => addStatic(sim, "200", "192.168.2.60", "pve2");
+
+test("the guests of a subnet that the first paste could not know get their rules in the same run", () =>
+  afterSetup({ before: addOffsiteGuest }, async (sim, { second }) => {
+    expect(second.outcome).toBe("complete");
+    expect(second.screen).toMatch(
+      /"autoApprovers".*"192\.168\.2\.0\/24".*guest-network +done +enabled for 2 LANs/s,
+    );
+    expect(await reachOf(sim)).toMatchObject({ 100: true, 200: true });
+  }));
+
+test("if the owner puts that off, those guests are named until setup has added their subnet", () =>
+  afterSetup({ before: addOffsiteGuest, pastesOnce: true }, async (sim, { second }) => {
     expect(second.outcome).toBe("complete");
     expect(second.screen.replace(/\s+/g, " ")).toMatch(
       /The guests of 192\.168\.2\.0\/24 are not reachable .* for the guests of 192\.168\.2\.0\/24, select it/,
