@@ -50,7 +50,7 @@ qm start ${VM}
 ${CONTAINER_TEMPLATE}
 pct create ${CONTAINER} /tmp/template.tar.gz --hostname files --ostype unmanaged --arch amd64 --memory 64 \\
   --onboot 1 --unprivileged 1 --features fuse=1 --rootfs data:0 --mp0 data:0,mp=/data,backup=1 \\
-  --mp1 data:0.03125,mp=/extra
+  --mp1 local-lvm:0.03125,mp=/extra
 start ${CONTAINER}`;
 
 function prepare(name: string): Promise<DefaultHosts> {
