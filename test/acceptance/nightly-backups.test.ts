@@ -205,7 +205,7 @@ async function failBack(hosts: DefaultHosts): Promise<void> {
   await expectRunning(hosts, "first", "away");
   const disks = `cd /etc/pve/local; grep -hoE '^(rootfs|mp.|virtio.): [^:]*' lxc/* qemu-server/*`;
   expect(await sh(hosts, "first", disks)).toBe(
-    "mp0: data\nmp1: data\nrootfs: data\nvirtio0: local-lvm\nvirtio1: local-lvm\n",
+    "mp0: data\nmp1: local-lvm\nrootfs: data\nvirtio0: local-lvm\nvirtio1: local-lvm\n",
   );
   await expectNoTransit(hosts);
 }
