@@ -28,6 +28,7 @@ import { size, timeSpan } from "../format.ts";
 import { confirmRoutes } from "../guest-network/confirm.ts";
 import { clock } from "../host/clock.ts";
 import { assertNotStopped } from "../host/interrupt.ts";
+import { linesOf } from "../host/plan.ts";
 import { poll } from "../host/run.ts";
 import { joinResults, type Plan, type Step } from "../host/step.ts";
 import { createEmptyDirectory, hasPlaceholder } from "../placement/placeholders.ts";
@@ -113,7 +114,7 @@ export async function planMigrations(
           `${who} is not migrated yet: this run only starts its initial sync. ${RUN_AGAIN}`,
         sayOfMany: (who: string) => `For ${who}, this run only starts the initial sync. ${RUN_AGAIN}`,
       })),
-      ...planned.flatMap(({ facts }) => facts.notes),
+      ...planned.flatMap(({ facts }) => linesOf(facts.notes)),
       ...snippets.warnings,
       ...(await spaceNotes(cluster, now)),
       ...(await offloadWarnings(migrations.map(({ source }) => source))),
