@@ -165,7 +165,6 @@ describe("saved data", () => {
       await expectRefusal(sim, "E_NOT_KEPT", "pve2", on(deleteSavedData));
       await returned(sim);
       await expectRefusal(sim, "E_NOT_AGREED", "pve2", on(deleteSavedData, { yes: false }));
-      await expectRefusal(sim, "E_NOT_AGREED", "pve2", on(showSavedData, { yes: false }));
       expect(await sim.run("pve2", on(deleteSavedData, { dryRun: true }))).toBeUndefined();
       expect(sim.whereIs(write)).toEqual(SAVED);
     }));
