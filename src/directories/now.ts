@@ -71,7 +71,7 @@ async function awaitPass(cluster: Cluster, mirror: Mirror): Promise<boolean> {
     if (hasLostFiles(stored.obstacle) || !stored.last) assertClear(stored);
     if (!stored.last)
       throw failure(
-        "its first copy is not complete",
+        "its initial sync is not complete",
         "wait for that; tailmox status shows when it has arrived",
       );
     wasUnderWay = stored.begunMs !== undefined;
