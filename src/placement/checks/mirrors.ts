@@ -85,7 +85,7 @@ function withoutClones(
 }
 
 function withMirrors(
-  { cluster }: Context,
+  { cluster, origin }: Context,
   omission: Adjustment,
   lines: readonly string[],
   uses: MirrorUse[],
@@ -111,8 +111,9 @@ function withMirrors(
     return { ...changed, code: "not-synced", summary, why, fix, until: "the mirror is updated" };
   }
   const lacking = lines.filter((line) => !kept.includes(line) && !useOf(line));
-  if (lacking.length > 0)
-    return { ...changed, summary: { without: lacking.map((line) => line.split(unix(/\s/))[0]).join(", ") } };
+  const without = lacking.map((line) => line.split(unix(/\s/))[0]).join(", ");
+  // The reason for the omission would also name the directories that come along.
+  if (lacking.length > 0) return { ...changed, summary: { without }, why: `only ${origin} has ${without}` };
   const why = "a failback brings its changes home";
   return { ...changed, code: undefined, kind: "directory", summary: { with: `the mirror of ${paths}` }, why };
 }

@@ -103,6 +103,17 @@ onBoth("a directory in lxc.mount.entry comes along, also with a space in its nam
   await expectRoundTrip(owner, "/data", /^lxc.*/gm);
 });
 
+onThin("the warning about a left-out mount entry does not name the mirrored one", async (owner) => {
+  const entry = (name: string) => `lxc.mount.entry: /mnt/${name} ${name} none bind,create=dir 0 0\n`;
+  for (const name of ["photos", "films"]) owner.put(`/mnt/${name}`, ALBUM);
+  await owner.addContainer("100", "", { config: entry("photos") + entry("films") });
+  await owner.switchOn();
+  await owner.type("replicate --remove /mnt/films");
+  const said = await owner.failOver();
+  expect(said).toContain("without /mnt/films, because only pve1 has /mnt/films");
+  expect(said).not.toContain("/mnt/photos belongs");
+});
+
 onBoth("a container's volume on a ZFS pool that only home has comes along", async (owner) => {
   const tank = "zfspool: tank\n\tpool tank\n\tcontent rootdir\n\tnodes pve1\n";
   owner.home.write(STORAGES, `${owner.home.read(STORAGES)}\n${tank}`);
