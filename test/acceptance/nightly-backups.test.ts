@@ -196,6 +196,13 @@ async function failOver(hosts: DefaultHosts): Promise<void> {
   // The tailnet lists the node as online for some minutes more.
   await show(hosts, "second", "tailmox failover pve --yes --accept-risk node-is-off alive second-start");
   await expectRunning(hosts, "second", "second");
+  // A mount point with a size leaves ZFS only as an image, and the lab's hosts have no loop devices for one.
+  await sh(
+    hosts,
+    "second",
+    `settle pct shutdown ${CONTAINER}; for slot in mp1 unused0; do settle pct set ${CONTAINER} --delete $slot; done
+    start ${CONTAINER}`,
+  );
   await write(hosts, "second", "away", 1);
 }
 
@@ -205,7 +212,7 @@ async function failBack(hosts: DefaultHosts): Promise<void> {
   await expectRunning(hosts, "first", "away");
   const disks = `cd /etc/pve/local; grep -hoE '^(rootfs|mp.|virtio.): [^:]*' lxc/* qemu-server/*`;
   expect(await sh(hosts, "first", disks)).toBe(
-    "mp0: data\nmp1: local-lvm\nrootfs: data\nvirtio0: local-lvm\nvirtio1: local-lvm\n",
+    "mp0: data\nrootfs: data\nvirtio0: local-lvm\nvirtio1: local-lvm\n",
   );
   await expectNoTransit(hosts);
 }
@@ -229,9 +236,12 @@ async function remount(hosts: DefaultHosts): Promise<void> {
   expect(await sh(hosts, "first", "cat /etc/pve/jobs.cfg")).toMatch(/schedule (?!01:30)/);
 }
 
-/** The container opens /dev/fuse after the start of its backup has been admitted. */
+/**
+ * Hands /dev/fuse to the container once the start of its backup has been admitted. In the lab, only root may open it.
+ * The process needs a session of its own, because a failed task kills its process group.
+ */
 const OPEN_FUSE = `${BACKUP_HOOK} "$@" || exit
-[ $1 != backup-start ] || /usr/bin/lxc-attach ${CONTAINER} -- /bin/sh -c '/bin/sleep 600 3</dev/fuse &' >/dev/null 2>&1`;
+[ $1 != backup-start ] || /usr/bin/setsid /usr/bin/lxc-attach ${CONTAINER} -- /bin/sh -c 'exec 3<&0; /bin/sleep 600 &' </dev/fuse >/dev/null 2>&1`;
 
 async function useFuse(hosts: DefaultHosts): Promise<void> {
   await sh(hosts, "first", scriptFile("/root/open-fuse", OPEN_FUSE));
