@@ -12,7 +12,7 @@
  */
 
 import { findHindrance } from "../activity/read.ts";
-import { ageOf } from "../ages.ts";
+import { ageOf, isRecent } from "../ages.ts";
 import type { Cluster } from "../cluster/cluster.ts";
 import { unlessDamaged } from "../cluster/replicas/remembered.ts";
 import { messageOf, reasonOf, UserError } from "../errors.ts";
@@ -22,7 +22,7 @@ import { followGuest, readChange } from "../replication/give-way.ts";
 import { flushJobs, readQueue, removeQueue, writeQueue } from "../replication/queue.ts";
 import { type InitialSync, isWithin } from "../state/records/initial-syncs.ts";
 import { driver } from "../storage/disks.ts";
-import type { SyncControl } from "../storage/replicas.ts";
+import { GivingWayError, type SyncControl } from "../storage/replicas.ts";
 
 /** Writes the queue to its file. */
 type Save = () => Promise<void>;
@@ -119,9 +119,17 @@ function recordError(sync: InitialSync, error: unknown): void {
   const known = error instanceof UserError ? error : undefined;
   const what = known?.code === "E_COPY_FAILED" ? reasonOf(error) : messageOf(error);
   if (what !== sync.trouble?.what) console.error(`guest ${sync.guest}: ${reasonOf(error)}`);
-  const fix = known?.code === "E_MEMBER_UNREACHED" ? undefined : (known?.fix ?? "journalctl -u tailmox-copy");
-  sync.trouble = { sinceMs: sync.trouble?.sinceMs ?? clock.now(), what, fix };
+  const sinceMs = sync.trouble?.sinceMs ?? clock.now();
+  // A fix tells `setup` and `migrate` that waiting is of no use.
+  const endsByItself =
+    known?.code === "E_MEMBER_UNREACHED" ||
+    (error instanceof GivingWayError && isRecent(sinceMs, clock.now(), GIVING_WAY_MS));
+  const fix = endsByItself ? undefined : (known?.fix ?? "journalctl -u tailmox-copy");
+  sync.trouble = { sinceMs, what, fix };
 }
+
+/** A restore point or the copy of a directory locks a guest for far less time. */
+const GIVING_WAY_MS = 5 * 60_000;
 
 async function advance(
   cluster: Cluster,

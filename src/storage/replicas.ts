@@ -3,6 +3,7 @@
 import type { Cluster } from "../cluster/cluster.ts";
 import { assertNotMoved, readEntries } from "../cluster/sites/moved.ts";
 import type { SpaceNeed } from "../cluster/storages/space.ts";
+import { UserError } from "../errors.ts";
 import type { Host, Writer } from "../host/host.ts";
 import type { Loss } from "../host/plan.ts";
 import type { Step } from "../host/step.ts";
@@ -152,4 +153,14 @@ export async function runJob(cluster: Cluster, source: Host, id: string, why?: "
 /** Deletes a job of either kind, and waits for a run that is under way. The replica stays. */
 export function deleteJob(cluster: Cluster, source: Host, job: ReplicationJob): Promise<void> {
   return cluster.replication.deleteEntry(source, job);
+}
+
+/** An initial sync could not take its snapshots, because other work has locked the guest. */
+export class GivingWayError extends UserError {
+  constructor(reason: string) {
+    super("E_COPY_GUEST", reason, {
+      likely: "a sync gives way to other work on its guest",
+      fix: "it continues by itself when that has ended. If it does not end, see the other findings of tailmox doctor",
+    });
+  }
 }

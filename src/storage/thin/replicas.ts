@@ -18,6 +18,7 @@ import type { Usages } from "../../storage-tools/pool.ts";
 import { THIN_PREFIX } from "../../storage-tools/volume-names.ts";
 import { nameOnTarget } from "../names.ts";
 import {
+  GivingWayError,
   noteProgress,
   type Replica,
   type ReplicaReader,
@@ -260,11 +261,7 @@ async function sendRound(cluster: Cluster, sync: InitialSync, control: SyncContr
       noteProgress(sync, sentBytes, clock.monotonic() - startedMs);
     },
   });
-  if (reason)
-    throw new UserError("E_COPY_GUEST", reason, {
-      likely: "a sync gives way to other work on its guest",
-      fix: "it continues by itself when that has ended. If it does not end, see the other findings of tailmox doctor",
-    });
+  if (reason) throw new GivingWayError(reason);
   if (typeof outcome === "string") return "waiting";
   sync.leftBytes = 0;
   if (clock.monotonic() - startedMs < SHORT_ROUND_MS || sync.sent.length >= MAX_ROUNDS)

@@ -1,7 +1,9 @@
 import { expect, test } from "bun:test";
+import { readQueue } from "../../../../src/replication/queue.ts";
 import { runSyncService } from "../../../../src/services/copy.ts";
 import { driver } from "../../../../src/storage/disks.ts";
 import { WRITE_BYTES } from "../../../sim/pool-space.ts";
+import { quiesceUnits } from "../../../sim/programs/quiesce.ts";
 import { startUnit, stopUnit } from "../../../sim/programs/systemd.ts";
 import { slowLinks } from "../../../sim/programs/zfs-streams.ts";
 import { killAtEachChange, type Simulator, simulate } from "../../../sim/simulator.ts";
@@ -52,6 +54,25 @@ test("an initial sync whose node loses power at any change ends with an enabled 
     expect(await jobs(sim)).toMatchObject([{ isEnabled: true, schedule: "2:30", limitMbit: 2 }]);
   });
 }, 600_000);
+
+it("an initial sync that gives way to other work needs the owner only if that goes on", async (sim) => {
+  await add(sim, { replicas: [] });
+  const units = sim.node("pve1").remember(quiesceUnits);
+  units.set("tailmox-snapshot-100", "tailmox is taking a copy of its directories");
+  await sim.run("pve1", replicate());
+  const troubleAfter = async (ms: number) => {
+    await sim.wait(ms);
+    return (await sim.run("pve1", ({ here }) => readQueue(here)))[0]?.trouble;
+  };
+  expect(await troubleAfter(30_000)).toEqual({
+    sinceMs: expect.any(Number),
+    what: "tailmox is taking a copy of its directories",
+  });
+  expect((await troubleAfter(6 * 60_000))?.fix).toContain("tailmox doctor");
+  units.clear();
+  await untilSynced(sim);
+  expectCurrent(sim);
+});
 
 test.each(["keeps", "loses"])(
   "an interrupted initial sync that %s its snapshots sends nothing twice",
