@@ -74,12 +74,12 @@ const ENTRIES = "ls /album/1.jpg; ls /films";
 
 const UNTIL_IDLE = `while systemctl -q is-active ${MIRRORS_UNIT}; do sleep 1; done`;
 
-/** Lets the timer find that an hour has passed. */
+/** Lets the timer find that an hour has passed. A run that is under way has read the record already, so it must end first. */
 function passHour(hosts: DefaultHosts): Promise<string> {
   return show(
     hosts,
     "first",
-    `${UNTIL_IDLE}; since=$(date +%s)
+    `systemctl start tailmox-config.service; ${UNTIL_IDLE}; since=$(date +%s)
     record=$(sed -E 's/"triedMs": ?[0-9]+/"triedMs": 0/g' ${MIRRORS_STATE.path}); echo "$record" >${MIRRORS_STATE.path}
     systemctl start tailmox-config.service; ${UNTIL_IDLE}; journalctl -o cat -u ${MIRRORS_UNIT} --since @$since`,
   );
