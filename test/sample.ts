@@ -8,9 +8,9 @@ import { seededRandom } from "../src/links/forecast/random.ts";
  * the ZFS kernel. The figures only decide what fits into a run. An unlisted scenario counts as 300, any other file as 60.
  */
 const SECONDS: Readonly<Record<string, number>> = {
-  "acceptance/directories": 1_150,
-  "acceptance/nightly-backups": 710,
-  "acceptance/thin": 1_820,
+  "acceptance/directories": 820,
+  "acceptance/nightly-backups": 1_070,
+  "acceptance/thin": 2_200,
   "acceptance/three-hosts": 360,
   "acceptance/update": 680,
   "acceptance/whole-machine": 300,
