@@ -14,25 +14,39 @@ import { moveAdvice } from "../storage/unreplicated.ts";
 import { isCloudInitName, isThin } from "../storage-tools/volume-names.ts";
 import type { Finding } from "./finding.ts";
 
-type Explanation = Pick<Finding, "what" | "why" | "fix">;
+interface Explanation extends Pick<Finding, "what" | "why" | "fix"> {
+  /** The node that has the guest's data, if it has answered. */
+  readonly holder: string | undefined;
+}
 
 /** Finds the guests whose configuration is on a node on which Proxmox sees none of their disks. */
-export function disklessFindings({ cluster, guests }: GuestConfigs, nodes: readonly NodeFacts[]): Finding[] {
-  return guests.flatMap((guest): Finding[] => {
-    const { id, home, settings } = guest;
+export function disklessFindings(configs: GuestConfigs, nodes: readonly NodeFacts[]): Finding[] {
+  return disklessGuests(configs, nodes).map(({ guest, what, why, fix }) => ({
+    id: "guest-diskless",
+    level: "danger",
+    guest: guest.id,
+    members: [guest.home],
+    what,
+    why,
+    fix,
+  }));
+}
+
+function disklessGuests({ cluster, guests }: GuestConfigs, nodes: readonly NodeFacts[]) {
+  return guests.flatMap((guest) => {
     // A rollback removes a disk for a moment.
-    if (settings.has("lock")) return [];
+    if (guest.settings.has("lock")) return [];
     const jobs = jobsOfGuest(cluster, guest);
     const found =
       atThinReplica(guest, jobs, nodes, cluster.storages) ??
       withoutThinVolumes(guest, nodes, cluster.storages) ??
       withoutDatasets(guest, jobs, nodes);
-    return found ? [{ id: "guest-diskless", level: "danger", guest: id, members: [home], ...found }] : [];
+    return found ? [{ guest, ...found }] : [];
   });
 }
 
-/** The findings whose fix needs this node, because it has either the guest's configuration or its disks. Throws E_PVE_DOWN. */
-export async function readDisklessWith(cluster: Cluster, node: string): Promise<Finding[]> {
+/** The guests whose fix needs this node, because it has either the guest's configuration or its disks. Throws E_PVE_DOWN. */
+export async function readDisklessWith(cluster: Cluster, node: string): Promise<Explanation[]> {
   const configs = parseGuestConfigs((await gather(cluster.here, CONFIG_PROBES, 20_000))?.answers);
   if (!configs)
     throw new UserError("E_PVE_DOWN", "the guests' configurations could not be read", {
@@ -42,12 +56,7 @@ export async function readDisklessWith(cluster: Cluster, node: string): Promise<
   const nodes = await Promise.all(
     (await onlineNodes(cluster)).map((host) => readNodeFacts(host, [], ROOM_PROBES)),
   );
-  const others = nodes.filter(({ name }) => name !== node);
-  const without = disklessFindings(configs, others);
-  return disklessFindings(configs, nodes).filter(
-    ({ members, guest, fix }) =>
-      members.includes(node) || !without.some((one) => one.guest === guest && one.fix === fix),
-  );
+  return disklessGuests(configs, nodes).filter(({ guest, holder }) => guest.home === node || holder === node);
 }
 
 function atThinReplica(
@@ -68,6 +77,7 @@ function atThinReplica(
   const old = disksOn(origin);
   const isOnlyReplica = jobs.every(({ target }) => !disksOn(target)?.length);
   return {
+    holder: old && origin,
     what: `${title} cannot start, because ${home} has only a replica of its disks`,
     why: "Proxmox cannot use a replica on LVM-thin. The configuration was probably moved by HA or by hand.",
     fix: !old
@@ -127,6 +137,7 @@ function withoutDatasets(
 
 function withoutDisks(guest: GuestSetup, holder: string): Explanation {
   return {
+    holder,
     what: `${guest.title} cannot start, because ${guest.home} has none of its disks`,
     why: "The configuration was probably moved by HA or by hand, or /etc/pve was restored to an earlier state.",
     fix: moveAdvice(guest, holder),
