@@ -24,10 +24,12 @@ import {
 import { BOOT_MS, type GuestResult, testGuest } from "../failover/test-failover/test-failover.ts";
 import { clock } from "../host/clock.ts";
 import { withDeadline } from "../host/run.ts";
+import { resultText, type Step } from "../host/step.ts";
 import { routinely } from "../host/unattended.ts";
 import { findSetup, type GuestSetup, readSetup } from "../pve/guests/guest.ts";
 import { listRunning } from "../pve/membership.ts";
 import { syncNode } from "../pve/publish-address.ts";
+import { openTask, taskArgv } from "../pve/task.ts";
 import { hasCurrentFiles, untilMembershipChanges } from "../quorum/splits/current-files.ts";
 import {
   FIRST_SCHEDULED_VMID,
@@ -179,7 +181,7 @@ async function boot(
   };
   const results: GuestResult[] = [];
   try {
-    if (!(await mustEnd())) await testGuest(cluster, planned, options, results).do(here, () => undefined);
+    if (!(await mustEnd())) await asTask(cluster, guest.id, testGuest(cluster, planned, options, results));
   } catch (error) {
     if (!(error instanceof UserError)) throw error;
     // What has failed during a disturbance says nothing about the guest.
@@ -194,4 +196,23 @@ async function boot(
     return undefined;
   }
   return testResultOf(result, clock.now());
+}
+
+/** Proxmox's task log shows the start of the clone, which would otherwise be a riddle there. */
+async function asTask({ here }: Cluster, guest: string, step: Step): Promise<void> {
+  const change = { what: `log the test of guest ${guest} as a task`, undo: "nothing" };
+  const task = await here.change(change, async (writer) =>
+    openTask(here.spawn(writer, taskArgv("test-failover", guest))),
+  );
+  task.write(`This scheduled test is going to ${step.title}.\n`);
+  task.write(
+    `The clone is isolated, and has a VMID from ${FIRST_SCHEDULED_VMID} on. More: tailmox help protection\n`,
+  );
+  try {
+    task.write(`${resultText(await step.do(here, (message) => task.write(`${message}\n`)))}\n`);
+    await task.end();
+  } catch (error) {
+    await task.end(messageOf(error));
+    throw error;
+  }
 }

@@ -27,6 +27,7 @@ import { processFile } from "./processes.ts";
 import { ARCHIVE_ENDS } from "./programs/archive-copies.ts";
 import { DIRECTORY_ENDS } from "./programs/directory-copies.ts";
 import { replaceProgram } from "./programs/systemd.ts";
+import { taskStream } from "./programs/task.ts";
 import { thinStream } from "./programs/thin-streams.ts";
 import { receiveStream, sendStream } from "./programs/zfs-streams.ts";
 import { acceptsConnection, openSession, REFUSED } from "./sshd.ts";
@@ -287,6 +288,7 @@ export function transportOf(
     if (program !== "cat" && !(program === "directory.sh" && args[0] === "list")) record(line);
     meter()?.(line, 0);
     intercept(line);
+    if (program === "task.pl") return taskStream(caller.node, args);
     if (program === "directory.sh") return thinStream(assertConnected, args, caller, DIRECTORY_ENDS);
     if (program === "cat") return thinStream(assertConnected, [program, ...args], caller, DIRECTORY_ENDS);
     if (program === "volumes.pl") return thinStream(assertConnected, args, caller);

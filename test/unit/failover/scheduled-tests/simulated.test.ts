@@ -16,6 +16,7 @@ import { readStatus } from "../../../../src/status/overview.ts";
 import { fillPool } from "../../../sim/pool-space.ts";
 import { startGuest } from "../../../sim/programs/guests.ts";
 import { stopUnit } from "../../../sim/programs/systemd.ts";
+import { ownTasks } from "../../../sim/programs/task.ts";
 import { type Simulator, simulate } from "../../../sim/simulator.ts";
 import { eventsOf, journalOf } from "../../../sim/unattended.ts";
 import { before, failing, OPTIONS } from "../on-simulator.ts";
@@ -97,6 +98,14 @@ test("missed times give one round, in which a guest without a replica is skipped
       findings: [],
     });
     expect([starts(sim), tracesOfClones(sim)]).toEqual([2, []]);
+    expect(sim.node("pve2").remember(ownTasks)).toEqual([
+      {
+        type: "tailmox-test-failover",
+        id: "guest-100",
+        log: expect.stringContaining("999999500"),
+        status: "OK",
+      },
+    ]);
     sim.log.length = 0;
     await timer(sim);
     expect(sim.log).toEqual([]);
