@@ -18,6 +18,7 @@ import {
 import { withSettings } from "../../pve/guests/edit-config.ts";
 import { isConfiguredFor } from "../../pve/guests/storage.ts";
 import { storagesNamedIn } from "../../pve/guests/storage-names.ts";
+import { withoutDashboardNotes } from "../../pve/notes.ts";
 import { pathsDeletedBy, planMigrationRevert } from "../../state/registry/clean-up.ts";
 import { isOwnJob } from "../../storage/archives/jobs.ts";
 import { oldJobs } from "../import/jobs.ts";
@@ -90,7 +91,10 @@ export function ownPart(
     ["jobs.cfg", ownJobs(textOf("jobs.cfg"), here)],
     ["vzdump.cron", ownLines(textOf("vzdump.cron"), here)],
     ["user.cfg", users],
-    ["datacenter.cfg", migration.kind === "revert" ? migration.datacenter : textOf("datacenter.cfg")],
+    [
+      "datacenter.cfg",
+      withoutDashboardNotes(migration.kind === "revert" ? migration.datacenter : textOf("datacenter.cfg")),
+    ],
     ["priv/authorized_keys", ownKeys(textOf("priv/authorized_keys"), others, rootKeys)],
     // If pve-guests is still waiting for quorum, it starts them as soon as the host is standalone.
     ...paths

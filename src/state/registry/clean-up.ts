@@ -8,6 +8,7 @@ import type { Step } from "../../host/step.ts";
 import { unix } from "../../host/unix-text.ts";
 import { DATACENTER_CFG, goesThroughTunnel } from "../../pve/datacenter.ts";
 import { updatePveFile } from "../../pve/files/write.ts";
+import { withoutDashboardNotes } from "../../pve/notes.ts";
 import { BANDWIDTH_FILE, BANDWIDTH_STATE } from "../records/bandwidth.ts";
 import { FILES } from "./registry.ts";
 
@@ -79,7 +80,8 @@ export async function planStateUndo(
         // The setting comes first, so that an interrupted run still finds the record.
         await updatePveFile(writer, DATACENTER_CFG, (text) => {
           const now = planMigrationRevert(text, record);
-          return now.kind === "revert" ? now.datacenter : text;
+          const reverted = now.kind === "revert" ? now.datacenter : text;
+          return reverted && withoutDashboardNotes(reverted);
         });
         for (const path of paths) await updatePveFile(writer, path, () => undefined);
       });
