@@ -1,11 +1,18 @@
 import { unbreakableParts } from "./command-spans.ts";
 
+let lineWidth = 80;
+
+/** From now on, `wrap` leaves it to the reader's program to break long lines. */
+export function stopWrapping(): void {
+  lineWidth = Infinity;
+}
+
 /**
  * Wraps a text to `width` columns and keeps its line breaks. The first line starts with `first`, and the others with
  * `rest`. It cuts the text at about 100 lines, so that another program's output cannot push the plan off the screen.
  * A command is never split, even if it is longer than a line.
  */
-export function wrap(text: string, first: string, rest: string, width = 80): string[] {
+export function wrap(text: string, first: string, rest: string, width = lineWidth): string[] {
   const lines: string[] = [];
   const shown = SHOWN.exec(text.slice(0, LONGEST))?.[0] ?? "";
   for (const part of (shown === text ? text : `${shown} ...`).split("\n")) {

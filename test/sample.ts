@@ -8,6 +8,7 @@ import { seededRandom } from "../src/links/forecast/random.ts";
  * the ZFS kernel. The figures only decide what fits into a run. An unlisted scenario counts as 300, any other file as 60.
  */
 const SECONDS: Readonly<Record<string, number>> = {
+  "acceptance/browser": 720,
   "acceptance/directories": 820,
   "acceptance/nightly-backups": 1_070,
   "acceptance/thin": 2_200,

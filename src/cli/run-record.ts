@@ -2,8 +2,11 @@ import { appendFileSync, mkdirSync, readFileSync, renameSync, writeFileSync } fr
 import { dirname } from "node:path";
 import { z } from "zod";
 import { isoNow } from "../host/clock.ts";
+import type { Argv } from "../host/host.ts";
 import { parseJson } from "../host/json.ts";
+import { spawn } from "../host/spawn.ts";
 import { readProcess } from "../host/stuck.ts";
+import { openTask, type Task } from "../pve/task.ts";
 import type { Output } from "./screen.ts";
 
 /** The output of the last run that changed this host. */
@@ -46,7 +49,7 @@ export function isRunning({ pid, ticks, end }: ApplyRecord): boolean {
   return end === undefined && startTicks(pid) === ticks;
 }
 
-/** Records all output of a run for `tailmox attach`, but saves it only once the run changes something. */
+/** Records all output of a run for `tailmox attach` and Proxmox's task log, but saves it only once the run changes something. */
 export interface RunRecorder {
   readonly output: Output;
   /** Starts saving to disk, and replaces the record of the previous run. */
@@ -54,15 +57,27 @@ export interface RunRecorder {
   end(status: number, code?: string): void;
 }
 
+interface Places {
+  readonly log?: string;
+  readonly file?: string;
+  /** The result of `taskArgv`, for a command that Proxmox should show. */
+  readonly taskArgv?: Argv | undefined;
+}
+
 /** Write errors are ignored, so that a full /run affects only what `attach` can show. */
-export function recordRun(command: string, { log = APPLY_LOG, file = APPLY_FILE } = {}): RunRecorder {
+export function recordRun(
+  command: string,
+  { log = APPLY_LOG, file = APPLY_FILE, taskArgv }: Places = {},
+): RunRecorder {
   const early: string[] = [];
   let record: ApplyRecord | undefined;
+  let task: Task | undefined;
   return {
     output: {
       write: (text) => {
         if (record) ignoreErrors(() => appendFileSync(log, text));
         else early.push(text);
+        task?.write(text);
       },
     },
     begin() {
@@ -73,12 +88,20 @@ export function recordRun(command: string, { log = APPLY_LOG, file = APPLY_FILE 
         replace(log, early.join(""));
         replace(file, JSON.stringify(record));
       });
+      ignoreErrors(() => {
+        task = taskArgv && openTask(spawn(taskArgv));
+        task?.write(early.join(""));
+      });
     },
     end(status, code) {
       if (!record || record.end) return;
       const end = { at: isoNow(), status, ...(code !== undefined && { code }) };
       record = { ...record, end };
       ignoreErrors(() => replace(file, JSON.stringify(record)));
+      // The task outlives this process, so the command need not wait for it.
+      void task?.end(
+        status === 0 ? undefined : `${command} has failed with ${code ?? `exit status ${status}`}`,
+      );
     },
   };
 }

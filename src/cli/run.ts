@@ -17,7 +17,9 @@ import { pollUntil } from "../host/run.ts";
 import { lockRun, lockSettings } from "../host/run-lock.ts";
 import { APPLY_UNIT, leaveSession, leftoversOf } from "../host/session.ts";
 import type { Guide, Ui } from "../host/ui.ts";
+import { type TaskType, taskArgv } from "../pve/task.ts";
 import { VERSION } from "../version.ts";
+import { openBrowser } from "./browser.ts";
 import type { changeFlags, Given, readOnlyFlags } from "./command.ts";
 import { guideOnTerminal } from "./guide.ts";
 import { askOnTerminal, watchTerminal } from "./prompt.ts";
@@ -46,6 +48,8 @@ interface ChangeScope {
   readonly isTailnetOnly?: boolean;
   /** The stream for progress, for commands whose stdout must contain only the result. */
   readonly stream?: NodeJS.WriteStream;
+  /** How Proxmox's task log shows the run, if at all. */
+  readonly task?: readonly [type: TaskType, subject: string | undefined] | undefined;
 }
 
 /** The result of a command. */
@@ -70,14 +74,18 @@ export async function changeHere(
   command: string,
   flags: ChangeFlags,
   work: (context: CommandContext) => Promise<Done>,
-  { isTailnetOnly = false, stream = process.stdout }: ChangeScope = {},
+  { isTailnetOnly = false, stream = process.stdout, task }: ChangeScope = {},
 ): Promise<number> {
   if (!isTailnetOnly) assertRoot();
   const terminal = watchTerminal();
-  const recorder = recordRun(command);
+  const recorder = recordRun(command, { taskArgv: task && taskArgv(...task) });
+  const browser = openBrowser(terminal.output(stream));
   const shownSoFar: Shown = { done: [], plans: [], warnings: [] };
   const { done, plans, warnings } = shownSoFar;
-  const screen = recordingScreen(openScreen(flags, terminal.output(stream), recorder), shownSoFar);
+  const screen = recordingScreen(
+    browser?.screen(recorder.output) ?? openScreen(flags, terminal.output(stream), recorder),
+    shownSoFar,
+  );
   const log = flags.dryRun || flags.logFile === undefined ? noJournal : openJournal(flags.logFile);
   const journal = flags.verbose ? verboseJournal(log, screen) : log;
   const begin = isTailnetOnly ? undefined : () => beginApply(recorder, screen, journal);
@@ -108,8 +116,8 @@ export async function changeHere(
       await untilTestsGiveWay(await openOwnCluster({ gate, journal }), screen);
     }
     const watch = terminal.watch((question) => recorder.output.write(redact(`  ?   ${question}\n`)));
-    const ask = flags.json ? undefined : askOnTerminal(watch);
-    const guide = ask && guideOnTerminal(watch);
+    const ask = flags.json ? undefined : (browser?.ask(watch) ?? askOnTerminal(watch));
+    const guide = ask && !browser ? guideOnTerminal(watch) : undefined;
     const context = { host, gate, journal, screen, progress: screen, ask, guide };
     const { outcome, result, lines, failure, exitCode = 0 } = await work(context);
     journal.write({ event: "end", outcome });
@@ -117,6 +125,7 @@ export async function changeHere(
     if (failure) {
       if (flags.json) process.stdout.write(`${errorEnvelope(failure, result)}\n`);
       else reportError(failure, false, { logPath: journal.path });
+      recorder.output.write(`${errorLines(failure).join("\n")}\n`);
       recorder.end(failure.exitCode, failure.code);
       return failure.exitCode;
     }

@@ -1,7 +1,7 @@
 import { typedCommand } from "../cli/argv.ts";
 import { changeFlags, defineCommand } from "../cli/command.ts";
 import { riskFlag } from "../cli/flags.ts";
-import { changeHere, DRY_RUN, openOwnCluster } from "../cli/run.ts";
+import { type CommandContext, changeHere, DRY_RUN, openOwnCluster } from "../cli/run.ts";
 import type { Cluster } from "../cluster/cluster.ts";
 import { resolveGuests, resolveNode } from "../cluster/names.ts";
 import { UserError } from "../errors.ts";
@@ -56,7 +56,7 @@ Examples:
   tailmox failback 100 104
   tailmox failback 104 --undo`,
   async run(flags, args) {
-    return changeHere("tailmox failback", flags, async (context) => {
+    const work = async (context: CommandContext) => {
       const cluster = await openOwnCluster(context);
       const options = {
         ...flags,
@@ -72,7 +72,8 @@ Examples:
         lines: lines.length > 0 ? ["", ...lines.flatMap((line) => wrap(line, "", "  "))] : [],
         failure: notFailedBack(result),
       };
-    });
+    };
+    return changeHere("tailmox failback", flags, work, { task: ["failback", args[0]] });
   },
 });
 

@@ -162,7 +162,11 @@ Examples:
     assertRoot();
     if (args.length === 0 && flags.unreplicated === undefined && flags.keepSettings === undefined)
       await list(flags);
-    else return changeHere("tailmox failover", flags, (context) => act(flags, args, context));
+    else {
+      const task =
+        args.length > 0 ? ([flags.test ? "test-failover" : "failover", args[0]] as const) : undefined;
+      return changeHere("tailmox failover", flags, (context) => act(flags, args, context), { task });
+    }
     return 0;
   },
 });

@@ -268,7 +268,8 @@ export const monitorCommands: CommandGroup = {
   summary: "Manage the alerts, the web dashboard and the Prometheus metrics.",
   commands: [statusCommand, onCommand, offCommand, monitorTestCommand],
   usual: "status",
-  help: `The monitor is read-only and cannot change the cluster.
+  help: `The monitor never changes the cluster by itself. With HTTPS, root can log in
+to Proxmox and run a failover, a failback or a restore from the dashboard.
 For details, see tailmox help monitoring.
 
 Examples:

@@ -3,7 +3,14 @@ import { typedCommand } from "../cli/argv.ts";
 import { changeFlags, defineCommand, type Flags, type Given } from "../cli/command.ts";
 import { riskFlag, withSnapshotsFlag } from "../cli/flags.ts";
 import { assertRoot, envelope, printResult } from "../cli/report-error.ts";
-import { changeHere, type Done, DRY_RUN, openOwnCluster, openOwnClusterReadOnly } from "../cli/run.ts";
+import {
+  type CommandContext,
+  changeHere,
+  type Done,
+  DRY_RUN,
+  openOwnCluster,
+  openOwnClusterReadOnly,
+} from "../cli/run.ts";
 import type { Cluster } from "../cluster/cluster.ts";
 import { resolveGuest } from "../cluster/names.ts";
 import { formatHistories, historyJson, readHistories } from "../directories/points.ts";
@@ -100,11 +107,12 @@ Examples:
     if (guest?.startsWith("/") && (flags.list || isBare)) return listDirectory(reader, guest, flags.json);
     if (guest === undefined || flags.list || (isBare && (await hasNothingToResume(reader, guest))))
       return list(reader, guest, flags.json);
-    return changeHere("tailmox restore", flags, async (context) => {
+    const work = async (context: CommandContext) => {
       const cluster = await openOwnCluster(context);
       const options = { ...flags, guest, point, action, command: typedCommand() };
       return done(await restore(cluster, options, context));
-    });
+    };
+    return changeHere("tailmox restore", flags, work, { task: action ? undefined : ["restore", guest] });
   },
 });
 

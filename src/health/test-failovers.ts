@@ -15,6 +15,7 @@ import {
 } from "../state/records/scheduled-tests.ts";
 import { NO_SCHEDULE } from "../state/settings/keys.ts";
 import type { Finding } from "./finding.ts";
+import { countOutcomes } from "./test-outcomes.ts";
 
 /** `cluster.testFailover` of `tailmox status --json`. Times are in seconds since 1970. */
 export interface TestFailoverStatus {
@@ -72,14 +73,6 @@ export function describeTestFailover({ schedule, time, guests, waiting }: TestFa
     ? " For the reasons: tailmox failover"
     : "";
   return `Last test failover: ${formatAgo(1000 * time, clock.now())}, ${countOutcomes(guests)}.${queue}${details}`;
-}
-
-export function countOutcomes(guests: readonly Pick<TestResult, "outcome">[]): string {
-  const count = (wanted: TestResult["outcome"]) => guests.filter(({ outcome }) => outcome === wanted).length;
-  const others = (["failed", "skipped"] as const)
-    .map((one) => (count(one) > 0 ? `, ${count(one)} ${one}` : ""))
-    .join("");
-  return `${count("passed")} of ${counted(guests.length, "guest")} started${others}`;
 }
 
 /** The newest result of each guest, by VMID. */

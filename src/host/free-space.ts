@@ -46,3 +46,10 @@ export function parseFileSystems(text: string): FileSystem[] {
   });
   return [...Map.groupBy(all, ({ device }) => device).values()].flatMap(([first]) => first?.found ?? []);
 }
+
+/** The one among these that holds a path. */
+export function fileSystemOf(all: readonly FileSystem[], path: string): FileSystem | undefined {
+  return all
+    .filter(({ mountPoint }) => mountPoint === "/" || `${path}/`.startsWith(`${mountPoint}/`))
+    .sort((a, b) => b.mountPoint.length - a.mountPoint.length)[0];
+}

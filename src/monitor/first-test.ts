@@ -2,7 +2,8 @@
 
 import type { InspectedCluster } from "../cluster/inspection/inspected.ts";
 import type { Figures } from "../health/figures/schema.ts";
-import { countOutcomes, lastTests } from "../health/test-failovers.ts";
+import { lastTests } from "../health/test-failovers.ts";
+import { countOutcomes } from "../health/test-outcomes.ts";
 import { clock } from "../host/clock.ts";
 import { plain } from "../host/log.ts";
 import type { History } from "./history.ts";

@@ -11,6 +11,7 @@ export {
   switchOff,
 } from "./install.ts";
 export { DEFAULT_AFTER_S, readInstalled } from "./installed.ts";
+export { notesPart } from "./notes.ts";
 export { monitorFilesPart, monitorPart } from "./part.ts";
 export { planMonitorOn } from "./switch.ts";
 export { formatDelay } from "./wanted.ts";

@@ -24,6 +24,7 @@ import { readTailnet } from "../tailnet/cli/tailnet.ts";
 import { type AlertOptions, HEARTBEAT_FILE, MONITOR_UNIT, WEBHOOKS_FILE } from "./installed.ts";
 import { MONITOR_PORT, monitorState } from "./peers.ts";
 import { FACTS_DIR, readerProgram } from "./reader.ts";
+import { RUNS_SOCKET } from "./runs/protocol.ts";
 
 export interface Dashboard {
   readonly node: string;
@@ -37,6 +38,8 @@ interface MonitorSettings extends AlertOptions, Omit<Dashboard, "dnsName"> {
 }
 
 const READER_UNIT = "tailmox-monitor-reader.service";
+const ACTIONS_SOCKET = "tailmox-actions.socket";
+const ACTIONS_UNIT = "tailmox-actions.service";
 const READER = "/var/lib/tailmox/monitor-reader.sh";
 
 /** Throws E_NO_CLUSTER, or E_LAN_CLUSTER if the nodes do not communicate over the tailnet. */
@@ -72,7 +75,10 @@ export async function readDnsName(host: Reader): Promise<string | undefined> {
   return status?.certifiable.find((name) => name === status.self.dnsName);
 }
 
-/** The reader runs as root and accepts no input. The monitor listens on the network and has no privileges. */
+/**
+ * The reader runs as root and accepts no input. The monitor listens on the network and has no privileges. The service for
+ * actions runs as root, and only while the dashboard uses it.
+ */
 function monitorUnits({ afterS, hasHttps }: MonitorSettings): UnitFile[] {
   const reader = `# Written by tailmox monitor on.
 [Unit]
@@ -109,7 +115,7 @@ RestrictRealtime=yes
 Description=tailmox: serves the cluster's dashboard and sends alerts
 After=network.target ${READER_UNIT}
 BindsTo=${READER_UNIT}
-
+${hasHttps ? `Wants=${ACTIONS_SOCKET}\n` : ""}
 [Service]
 ExecStart=${PROGRAM} monitor run
 TimeoutStopSec=10
@@ -161,7 +167,37 @@ LimitNOFILE=1024
 [Install]
 WantedBy=multi-user.target
 `;
-  return [unitFile(READER_UNIT, reader), unitFile(MONITOR_UNIT, monitor)];
+  const socket = `# Written by tailmox monitor on.
+[Unit]
+Description=tailmox: takes the dashboard's requests to run a command
+# Sockets start before all services by default, but this one needs the reader's directory.
+DefaultDependencies=no
+After=${READER_UNIT}
+BindsTo=${READER_UNIT}
+
+[Socket]
+ListenStream=${FACTS_DIR}/${RUNS_SOCKET}
+# Only root can enter the directory above. The monitor sees the socket through its bind mount.
+SocketMode=0666
+RemoveOnStop=yes
+`;
+  const actions = `# Written by tailmox monitor on.
+[Unit]
+Description=tailmox: runs commands for a user of the dashboard who is logged in as root
+After=${ACTIONS_SOCKET}
+BindsTo=${ACTIONS_SOCKET}
+
+[Service]
+ExecStart=${PROGRAM} monitor actions
+Environment=HOME=/root
+TimeoutStopSec=10
+`;
+  return [
+    unitFile(READER_UNIT, reader),
+    unitFile(ACTIONS_SOCKET, socket),
+    unitFile(ACTIONS_UNIT, actions),
+    unitFile(MONITOR_UNIT, monitor),
+  ];
 }
 
 /** Writes the monitor's files and starts it anew. It does not wait for the first data. */
@@ -179,6 +215,7 @@ export function installMonitor(settings: MonitorSettings, title: string): Step {
           files: filesOf(settings),
           enable,
           start: [READER_UNIT, MONITOR_UNIT],
+          unlessMasked: [ACTIONS_SOCKET, ACTIONS_UNIT],
           failure,
         });
         if (settings.hasHttps) await serveHttps(writer);
@@ -210,7 +247,7 @@ export function switchOn(settings: MonitorSettings): Step {
     name: "monitor",
     code: "start-monitor",
     title,
-    why: "the monitor is read-only, and the dashboard runs as an unprivileged user",
+    why: "it runs as an unprivileged user, and changes nothing by itself",
     usually: "usually 5-20 s",
     check: async (host) => (await isAsWanted(host, settings)) && (await isServing()),
     do: async (host, onProgress) => {
@@ -261,7 +298,11 @@ export function switchOff({ forget, withUrls }: Removal): Step {
             const off = ["tailscale", "serve", "--yes", `--https=${MONITOR_HTTPS_PORT}`, "off"] as const;
             if (isServed) await writer.run(off, { timeoutMs: 30_000 });
           },
-          files: [unitPath(READER_UNIT), READER, unitPath(MONITOR_UNIT)],
+          files: [
+            ...[ACTIONS_SOCKET, ACTIONS_UNIT, READER_UNIT].map(unitPath),
+            READER,
+            unitPath(MONITOR_UNIT),
+          ],
         });
       });
       return "removed";

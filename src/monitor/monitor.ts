@@ -1,5 +1,7 @@
+import { join } from "node:path";
 import type { InspectedCluster } from "../cluster/inspection/inspected.ts";
 import { ageOfVerdict, openAges } from "../health/age.ts";
+import { MONITOR_HTTPS_PORT } from "../health/dashboard-address.ts";
 import { CHECKS, diagnose } from "../health/diagnose.ts";
 import { figuresOf } from "../health/figures/figures.ts";
 import { leads } from "../health/situation/lines.ts";
@@ -11,6 +13,7 @@ import { type ConfNode, linkAddress } from "../pve/corosync/conf.ts";
 import { sameName } from "../pve/types.ts";
 import { watchActions } from "./actions.ts";
 import { dropsMail } from "./alerter.ts";
+import { badgeOf } from "./badge.ts";
 import { readDismissals } from "./dismiss.ts";
 import { watchEvents } from "./events.ts";
 import { guestRows } from "./guest-rows.ts";
@@ -25,6 +28,7 @@ import { watchOverdueNodes } from "./overdue-nodes.ts";
 import { askMonitor, MONITOR_PORT, type PeerReport, reportText, STALE_MS, withIds } from "./peers.ts";
 import { watchProtection } from "./protection.ts";
 import { type OwnAnswers, readAnswers } from "./reader.ts";
+import { RUNS_SOCKET } from "./runs/protocol.ts";
 import { factsOfAll, lossMeter, readNodes, viewOf } from "./sampler.ts";
 import type { Body, Served } from "./server.ts";
 import { watchSilentMonitors } from "./silent-monitors.ts";
@@ -105,6 +109,7 @@ export function startMonitor(options: MonitorOptions): Monitor {
       own,
     );
     const nowMs = clock.now();
+    const readAt = clock.monotonic() - Math.abs(nowMs - own.clockMs);
     const isFresh = Math.abs(nowMs - own.clockMs) < STALE_MS;
     const self = isFresh ? [[here, { ...own, nowMs, clock: { aheadMs: 0, accuracyMs: 0 } }] as const] : [];
     const answers = new Map([...reports, ...self].map(([name, one]) => [name, withIds(one, nodes)]));
@@ -135,12 +140,15 @@ export function startMonitor(options: MonitorOptions): Monitor {
     const quorate = quorum?.quorate;
     history.add({ links: view.links, quorate }, nowS);
 
+    const dnsName = tailnet?.self.dnsName;
+    const secureUrl = options.onLoopback && dnsName ? `https://${dnsName}:${MONITOR_HTTPS_PORT}/` : undefined;
     const isOnline = () => hasInternet(options.channels, prefs?.loginServer);
     const { events, messages } = await messenger.round({
       ...{ facts, findings, observed, situation, stated, peers: reports, passedS, hasInternet: isOnline },
       dismissals: await readDismissals(options.factsDir),
       figures: () => figuresOf(facts, guests.assessed, nowMs),
-      page: `http://${ownAddress}:${MONITOR_PORT}/`,
+      // A phone may not resolve the name.
+      page: [secureUrl ?? [], `http://${ownAddress}:${MONITOR_PORT}/`].flat().join("\n"),
     });
     for (const { level, text } of events) note(level, text);
     for (const { message, isFor } of messages) outbox.add(message, isFor);
@@ -163,9 +171,10 @@ export function startMonitor(options: MonitorOptions): Monitor {
     }
     const recent = history.events().toSorted((a, b) => Math.floor(b.time) - Math.floor(a.time));
     const { since } = verdict;
-    const full = () => ({
+    const full = (): ClusterView => ({
       ...view,
       time: nowS,
+      secureUrl,
       situation,
       figures: figuresOf(facts, guests.assessed, nowMs),
       ...(located && {
@@ -186,15 +195,23 @@ export function startMonitor(options: MonitorOptions): Monitor {
       alerts: [...messenger.open],
       events: recent,
     });
-    const dnsName = tailnet?.self.dnsName;
+    let made: ClusterView | undefined;
+    const whole = () => {
+      made ??= full();
+      return made;
+    };
     // If the host's name was already taken, its name in the tailnet differs.
     if (dnsName !== undefined) names.add(dnsName).add(dnsName.split(".")[0] ?? "");
     const read = (span: Span) =>
       onRequest(() => JSON.stringify(history.read(span, Math.floor(clock.now() / 1000))));
     const spans = { day: read("day"), month: read("month"), year: read("year") };
+    const ageMs = () => clock.monotonic() - readAt;
     served = {
-      view: onRequest(() => JSON.stringify(full())),
-      metrics: onRequest(() => metricsOf(facts, full())),
+      view: onRequest(() => JSON.stringify(whole())),
+      ageMs,
+      badge: () => badgeOf(whole(), ageMs()),
+      runsSocket: options.onLoopback ? join(options.factsDir, RUNS_SOCKET) : undefined,
+      metrics: onRequest(() => metricsOf(facts, whole())),
       facts: ownReport(),
       history: (span) => spans[span],
       members: addresses,

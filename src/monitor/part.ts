@@ -64,6 +64,6 @@ export const monitorPart: Part = {
 };
 
 /** It is "" on a host that is in no cluster. */
-async function addressOf(here: Reader, node: string): Promise<string> {
+export async function addressOf(here: Reader, node: string): Promise<string> {
   return linkAddress((await readNodeList(here)).find(({ name }) => sameName(name, node)));
 }

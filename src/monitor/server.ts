@@ -3,6 +3,7 @@ import type { Socket } from "node:net";
 import { clock } from "../host/clock.ts";
 import { isFromTailnet, isLoopback } from "./clients.ts";
 import { CLOCK_HEADER, MONITOR_PORT } from "./peers.ts";
+import { relay } from "./runs/relay.ts";
 import { SPANS, type Span } from "./view.ts";
 
 /** The responses, which are prepared at most once per round so that requests cost almost nothing. */
@@ -10,12 +11,18 @@ export interface Served {
   /** Only the other monitors may fetch this. */
   readonly facts: Body;
   readonly view: Body;
+  /** The present age of the facts behind the view. It grows if the reader or the monitor's rounds hang. */
+  readonly ageMs: () => number;
   readonly metrics: Body;
   readonly history: (span: Span) => Body;
   /** The addresses of the cluster's nodes. */
   readonly members: readonly string[];
   /** The host names under which this node may be requested, besides its address. */
   readonly names: readonly string[];
+  /** The state as an image, for the notes in Proxmox's interface. */
+  readonly badge: () => string;
+  /** The path of tailmox-actions.socket. Without HTTPS there is none, because the browser would send no ticket. */
+  readonly runsSocket: string | undefined;
 }
 
 /** A response body. It is compressed once, for the first client that accepts gzip. */
@@ -119,8 +126,9 @@ async function answer(
 ): Promise<void> {
   if (!(await isFromTailnet(request, [address, ...(served?.members ?? [])])))
     return sendText(response, 403, "Only devices in the tailnet can use this port.", { connection: "close" });
-  if (request.method !== "GET" && request.method !== "HEAD")
-    return sendText(response, 405, "The dashboard is read-only.", { allow: "GET, HEAD" });
+  const isRun = request.method === "POST" && request.url === "/api/run";
+  if (request.method !== "GET" && request.method !== "HEAD" && !isRun)
+    return sendText(response, 405, "This part of the dashboard is read-only.", { allow: "GET, HEAD" });
   if (!isOwnName(request.headers.host ?? "", [address, ...(served?.names ?? [])]))
     return sendText(
       response,
@@ -132,7 +140,18 @@ async function answer(
   if (isData && !served)
     return sendText(response, 503, "The monitor is still collecting its first data.", { "retry-after": "5" });
   if (served) {
-    if (pathname === "/api/view") return sendBody(request, response, served.view, JSON_TYPE);
+    if (isRun)
+      return sendText(response, ...(await relay(request, served.runsSocket)), {
+        "cache-control": "no-store",
+      });
+    if (pathname === "/status.svg")
+      return sendBody(request, response, { text: served.badge() }, "image/svg+xml", {
+        "cross-origin-resource-policy": "cross-origin",
+      });
+    if (pathname === "/api/view")
+      return sendBody(request, response, served.view, JSON_TYPE, {
+        age: String(Math.round(served.ageMs() / 1000)),
+      });
     if (pathname === "/metrics")
       return sendBody(request, response, served.metrics, "text/plain; version=0.0.4; charset=utf-8");
     if (pathname === "/api/history") {

@@ -6,11 +6,13 @@ import type { Host } from "../host/host.ts";
 import { ensureStep, type Step } from "../host/step.ts";
 import { settingSteps } from "../parts/steps.ts";
 import { readNodeList } from "../pve/corosync/files.ts";
+import { rootLoginNeedsQuorum } from "../pve/login.ts";
 import { readMembers } from "../pve/membership.ts";
 import { ALERT_AFTER, HEARTBEAT, MONITOR, NODE_MONITOR, WEBHOOKS } from "../state/settings/keys.ts";
 import { forNode, readSettings, type SettingChange, type Settings } from "../state/settings/settings.ts";
 import { type Dashboard, switchOff, switchOn } from "./install.ts";
 import { type AlertOptions, readInstalled } from "./installed.ts";
+import { addNotes, notesPart } from "./notes.ts";
 import { serverOf } from "./notify.ts";
 import { monitorFilesPart, monitorPart } from "./part.ts";
 import { collectionSteps, formatDelay, isWantedOn, optionsOf, runsAsWanted } from "./wanted.ts";
@@ -63,8 +65,10 @@ export async function planMonitorOn(
     [...reached].map(async ([name, host]) => ({ name, ...(await readInstalled(host)) })),
   );
   const collection = collectionSteps(settings, [installed, ...others.filter(({ isOn }) => isOn)]);
+  const notes = addNotes({ node, address, dnsName });
   const isDone =
     isRunning &&
+    (await notes.check?.(here)) &&
     !differs(before, changes) &&
     collection.length === 0 &&
     others.every((one) => !isWantedOn(settings, one.name) || runsAsWanted(settings, one));
@@ -81,10 +85,11 @@ export async function planMonitorOn(
       ? []
       : [
           ...collection,
-          ...(await settingSteps(cluster, changes, [monitorPart.id, monitorFilesPart.id])),
+          notes,
+          ...(await settingSteps(cluster, changes, [monitorPart.id, monitorFilesPart.id, notesPart.id])),
           verify,
         ],
-    losses: lossesOf(given, [stored, installed, ...others]),
+    losses: [...lossesOf(given, [stored, installed, ...others]), ...(await browserLimits(here, dnsName))],
     warnings: excepted.map(
       (name) => `The monitor stays off on ${name}. To include it: tailmox config unset monitor.${name}`,
     ),
@@ -134,10 +139,19 @@ export async function planMonitorOff(
     },
   };
   return {
-    steps: [...(await settingSteps(cluster, changes, [monitorPart.id])), everywhere],
+    steps: [...(await settingSteps(cluster, changes, [monitorPart.id, notesPart.id])), everywhere],
     losses: [],
     warnings,
   };
+}
+
+/** An owner who counts on the phone must learn this before the outage. */
+async function browserLimits(here: Host, dnsName: string | undefined): Promise<string[]> {
+  if (dnsName === undefined)
+    return ["Without HTTPS in the tailnet, a failover needs SSH instead of the dashboard."];
+  return (await rootLoginNeedsQuorum(here))
+    ? ["Proxmox rejects root's TOTP code without quorum, so a failover then needs SSH. WebAuthn would work."]
+    : [];
 }
 
 const ONLY_HERE =

@@ -40,6 +40,8 @@ export const clusterView = z.object({
   /** The node that serves this view. */
   asked: member,
   cluster: line,
+  /** This dashboard's URL with HTTPS, which it needs to run commands. */
+  secureUrl: line.optional(),
   verdict: z.object({
     level: z.enum(["healthy", "advice", "danger", "broken"]),
     text: line,

@@ -18,6 +18,7 @@ export type Entry =
   | { loadUnprivileged(): Promise<() => Promise<never>> };
 
 export const SERVICES: Readonly<Record<string, Entry>> = {
+  "monitor actions": { load: async () => (await import("./actions.ts")).serveActions },
   "takeover --compare": { load: async () => (await import("./compare.ts")).compareHolds },
   "config apply --service": {
     load: async () => (await import("./config.ts")).applyOnTimer,

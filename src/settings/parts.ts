@@ -5,7 +5,7 @@ import { emptyDirectoryPart, replacedDisksPart, servicesPart, testFailoverPart }
 import { networkPart, networkServicePart, nodeLansPart } from "../guest-network/index.ts";
 import { shapingPart } from "../links/index.ts";
 import { corosyncPart, renewalPart, webPart } from "../membership/index.ts";
-import { monitorFilesPart, monitorPart } from "../monitor/index.ts";
+import { monitorFilesPart, monitorPart, notesPart } from "../monitor/index.ts";
 import { holdServicePart } from "../parts/holds.ts";
 import { masksPart } from "../parts/masks.ts";
 import type { Part } from "../parts/part.ts";
@@ -72,6 +72,7 @@ export const PARTS: readonly Part[] = [
   // The monitor.
   { ...monitorPart, units: MONITOR_UNITS },
   { ...monitorFilesPart, units: MONITOR_UNITS },
+  notesPart,
 
   // The web interface, traffic shaping and the guest network.
   renewalPart,

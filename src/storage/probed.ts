@@ -73,6 +73,10 @@ function timeOfPoint(name: string): number {
   return new Date(name.replace(/^auto-(\d{4})(\d\d)(\d\d)-(\d\d)/, "$1-$2-$3T$4:")).getTime();
 }
 
+export function hasArchiveVolume({ thin }: NodeFacts): boolean {
+  return thin?.lvs.some(isArchiveVolume) ?? false;
+}
+
 /** The thin pools of a node's storages, each with what the backup archives take in it. */
 export function listedPoolsOf(storages: readonly Section[], node: NodeFacts) {
   const archives = node.thin?.lvs.find(isArchiveVolume);

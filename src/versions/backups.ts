@@ -53,6 +53,10 @@ export function placeOf(storage: Section, node: string): string {
   return isShared(storage) ? storage.id : `${storage.id}@${node}`;
 }
 
+export function backupName(timeMs: number): string {
+  return `backup-${timeStamp(timeMs)}`;
+}
+
 /** Newest first, including those that have failed their verification. A file that several nodes see is one version. */
 function versionsIn(listings: readonly Listing[], guests: readonly Guest[]): BackupVersion[] {
   const all = listings.flatMap(({ node, listed }) => listed.map((archive) => ({ node, archive })));
@@ -67,7 +71,7 @@ function versionsIn(listings: readonly Listing[], guests: readonly Guest[]): Bac
     const { vmid: guest, tool, timeMs, bytes, storage, label } = archive;
     const nodes = same.map(({ node }) => node);
     const on = [placeOf(storage, nodes[0] ?? "")];
-    const name = `backup-${timeStamp(timeMs)}`;
+    const name = backupName(timeMs);
     const backup = { ...archive, nodes };
     const present = byId.get(guest);
     const isOfDeleted =

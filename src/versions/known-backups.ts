@@ -13,6 +13,7 @@ import { type GuestConfig, volumeRole } from "../pve/guests/config.ts";
 import type { GuestSetup } from "../pve/guests/guest.ts";
 import { isSameGuest } from "../pve/guests/identity.ts";
 import { isAvailableOn, isShared, storageOf } from "../pve/guests/storage.ts";
+import { COPIES_STORAGE } from "../state/records/backup-copies.ts";
 import type { BackupListing, ListedArchive } from "../state/records/backup-listings.ts";
 import { inOrder } from "../storage-tools/rsync/archives.ts";
 import { type BackupOptions, chooseBackups, listOnNodes } from "./backups.ts";
@@ -34,20 +35,43 @@ export async function readListing(
   const restorable = dependent.flatMap(({ id }) =>
     [newest?.get(id) ?? [], older?.get(id) ?? []].flat().map((backup) => restorableArchive(id, backup)),
   );
+  // Of deleted guests, it has only what tailmox keeps, because the owner's storages may hold those of many years.
   const own = listed
     .flatMap((one) => one.listed)
-    .filter(({ vmid = "", isCorrupt }) => homes.get(vmid) === host.name && !isCorrupt);
+    .filter(({ vmid, isCorrupt }) => vmid !== undefined && !isCorrupt)
+    .filter(({ vmid = "", storage }) =>
+      homes.has(vmid) ? homes.get(vmid) === host.name : storage.id === COPIES_STORAGE,
+    );
   const latest = [...Map.groupBy(own, ({ vmid, storage }) => `${vmid} ${storage.id}`).values()]
     .flatMap((same) => inOrder(same).slice(-1))
     .map(({ vmid: guest = "", volid, timeMs, bytes }) => ({ guest, volid, timeMs, bytes }));
+  const byPlace = Map.groupBy(
+    listed.flatMap((one) => one.listed).filter(({ isCorrupt }) => !isCorrupt),
+    ({ vmid, storage }) => `${vmid} ${storage.id}`,
+  );
+  const withEarlier = (archive: ListedArchive): ListedArchive => {
+    const same = inOrder(byPlace.get(`${archive.guest} ${storageOf(storages, archive.volid)?.id}`) ?? []);
+    const earlier = same.slice(
+      0,
+      Math.max(
+        0,
+        same.findIndex(({ volid }) => volid === archive.volid),
+      ),
+    );
+    const earlierMs = earlier.map(({ timeMs }) => timeMs).toSpliced(1, earlier.length - MOST_EARLIER);
+    return earlierMs.length > 0 ? { ...archive, earlierMs } : archive;
+  };
   return {
-    archives: [...restorable, ...latest],
+    archives: [...restorable, ...latest].map(withEarlier),
     skipped: [...skipped]
       .map(([guest, why]) => ({ guest, why }))
       .sort((a, b) => Number(a.guest) - Number(b.guest)),
     unreadable: [...unreadable].map(([id, why]) => ({ id, why })).sort((a, b) => a.id.localeCompare(b.id)),
   };
 }
+
+/** A file in /etc/pve can have at most 1 MiB. */
+const MOST_EARLIER = 20;
 
 /** The other settings may contain secrets, and the assessment does not need them. */
 const isRecorded = (key: string) =>

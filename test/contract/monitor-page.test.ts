@@ -1,5 +1,6 @@
 import { afterAll, beforeAll, expect, test } from "bun:test";
 import { describeLab } from "../lab-only.ts";
+import { ROOT_TICKET, serveRuns } from "../unit/monitor/run-service.ts";
 import { type Browser, openBrowser, type Page } from "./monitor-page/browser.ts";
 import { serveRecorded, type Told } from "./monitor-page/server.ts";
 import { readStates, type States } from "./monitor-page/states.ts";
@@ -26,13 +27,13 @@ describeLab("the page of tailmox monitor", () => {
   });
 
   /** What the browser complains about, refused scripts and styles too, is a fault of the page. */
-  async function open(width = 390): Promise<{ page: Page; complaints: string[] }> {
+  async function open(width = 390, hash = ""): Promise<{ page: Page; complaints: string[] }> {
     const page = await browser.newPage({ viewport: { width, height: 844 }, timezoneId: "UTC" });
     page.setDefaultTimeout(60_000);
     const complaints: string[] = [];
     page.on("console", (message) => complaints.push(message.text()));
     page.on("pageerror", (error) => complaints.push(error.message));
-    await page.goto(`http://127.0.0.1:${server.port}/`);
+    await page.goto(`http://127.0.0.1:${server.port}/${hash}`);
     await page.locator("h1").waitFor();
     return { page, complaints };
   }
@@ -62,11 +63,11 @@ describeLab("the page of tailmox monitor", () => {
       "What do I type in an outage?",
       "Nodes, links and events",
     ]);
-    expect(await page.getByText("nextcloud").count()).toBe(2);
-    expect(await rowOf(page, "photos")).toMatch(
-      /Protected\s+starts on pve2\s+\/mnt\/hdd\/pictures \(.*B\)\s+data\s+\d+ min\s+replica on pve2/,
+    expect(await page.locator(".guest", { hasText: "nextcloud" }).count()).toBe(2);
+    expect(await rowOf(page, "home-assistant")).toMatch(
+      /Protected\s+starts on pve2\s+usb0\s+a device\s+\d+ min\s+replica on pve2/,
     );
-    const timeline = page.locator("#points li", { hasText: "nextcloud" });
+    const timeline = page.locator("#points summary", { hasText: "nextcloud" });
     expect(await timeline.innerText()).toContain(`${await timeline.locator(".point").count()} points`);
     expect(await page.locator(".pool").last().innerText()).toMatch(
       /Replicas\s+\d+ GB\s+Restore points\s+[\d.]+ GB/,
@@ -111,15 +112,82 @@ describeLab("the page of tailmox monitor", () => {
     expect(await page.locator("h1").innerText()).toMatch(/^pve1 .*unreachable.* Quorum is lost/);
     expect(await rowOf(page, "nextcloud")).toMatch(/Down\s+can start on pve2/);
     for (const part of [
-      page.locator(".next code", { hasText: "tailmox failover pve1" }),
-      page.locator(".badge"),
+      page.locator(".next .command", { hasText: "tailmox failover pve1" }),
+      page.locator(".affected li"),
     ]) {
       const box = await part.first().boundingBox();
       expect((box?.y ?? Infinity) + (box?.height ?? 0)).toBeLessThan(844);
     }
+    expect(await page.locator("#outage").innerText()).toMatch(
+      /ssh root@100\.64\.0\.2.*These can start.*101 home-assistant can start on pve2, data from [^\n]+\s+Without usb0/s,
+    );
     expect(await page.locator("#findings").count()).toBe(0);
     expect(await page.locator("#space").innerText()).toMatch(/pve1\s+Its space is unknown/);
     await page.close();
+  });
+
+  test("after a failover, it offers the guests that are still down, and says what the others lack", async () => {
+    told.view = states.failedOver;
+    const { page } = await open();
+    expect(await page.locator("#outage").innerText()).toMatch(
+      /tailmox failover pve1.*These can start\s+104 documents.*These were failed over.*101 home-assistant.*Without usb0/s,
+    );
+    expect(await rowOf(page, "home-assistant")).toContain("usb0, since its failover");
+    await page.close();
+  });
+
+  test("a link leads to its section, a point shows its date and command, and no option is broken", async () => {
+    told.view = states.healthy;
+    const { page } = await open(390, "#outage");
+    await page.waitForFunction(
+      "Math.abs(document.getElementById('outage').getBoundingClientRect().top) < 100",
+    );
+    await page.locator("#points summary", { hasText: "nextcloud" }).click();
+    expect(await page.locator("#points [open] li").first().innerText()).toMatch(
+      /\d{4}, \d\d:\d\d.*Scheduled point, on pve1 and pve2\s+tailmox restore 102 auto-[\d-]+/,
+    );
+    const word = page.locator("#outage .word", { hasText: "--test" });
+    expect(await word.evaluate((element) => element.getClientRects().length)).toBe(1);
+    await page.close();
+  });
+
+  test("a view that has been frozen for hours looks old after a reload too", async () => {
+    Object.assign(told, { view: states.healthy, ageMs: 3 * 3_600_000 });
+    const { page } = await open();
+    told.ageMs = 0;
+    expect(await page.locator(".connection").innerText()).toMatch(/pve1 has no new data.*3 h ago/);
+    await page.locator("h1", { hasText: "All 6 guests are protected" }).waitFor();
+    await page.close();
+  });
+
+  test("a command asks for the login, shows its questions, and outlives its tab", async () => {
+    const service = await serveRuns();
+    Object.assign(told, { view: states.outage, runsSocket: service.socket });
+    const value = encodeURIComponent(ROOT_TICKET).replace("%2B", "+");
+    const logIn = (tab: Page) => tab.evaluate(`document.cookie = "PVEAuthCookie=${value}"`);
+    try {
+      const { page } = await open();
+      await page.getByRole("button", { name: "Show the plan" }).click();
+      await page.getByRole("link", { name: "Log in to Proxmox as root" }).waitFor();
+      expect(service.started).toEqual([]);
+      await logIn(page);
+      await page.getByRole("button", { name: "Try again" }).click();
+      const confirm = page.getByRole("button", { name: "Confirm" });
+      expect(await confirm.isDisabled()).toBe(true);
+      await page.getByRole("textbox").fill("yes");
+      await confirm.click();
+      await page.getByText("Continue?").waitFor();
+      await page.reload();
+      await page.locator(".last-run", { hasText: "waits for your answer" }).getByRole("button").click();
+      expect(await page.getByRole("log").innerText()).toMatch(/Plan\s+1\. start guest 100 on pve2/);
+      expect(await overflowOf(page)).toBeLessThanOrEqual(0);
+      await page.getByRole("button", { name: "Yes" }).click();
+      await page.getByText("The command has finished.").waitFor();
+      expect(service.started).toEqual([["failover", "pve1"]]);
+      await page.close();
+    } finally {
+      await service.stop();
+    }
   });
 
   test("a line that loses packets is named, also where corosync bears it", async () => {
@@ -184,11 +252,14 @@ describeLab("the page of tailmox monitor", () => {
     await page.route("**/api/*", (route) => route.abort());
     await page.getByRole("alert").getByText("home is not responding.").waitFor();
     const notice = page.locator(".connection");
-    expect(await notice.innerText()).toContain("The data below is from 21:04:00");
+    expect(await notice.innerText()).toContain("The data below is from");
     expect(await notice.getByRole("link", { name: "parents" }).getAttribute("href")).toBe(
       `http://100.64.0.2:${server.port}/`,
     );
-    expect(await page.locator("h1").innerText()).toContain("are protected");
+    expect(await page.locator("h1").innerText()).toBe("The present state is unknown");
+    expect(await page.title()).toStartWith("home is not responding");
+    await page.locator("#history").scrollIntoViewIfNeeded();
+    expect((await notice.boundingBox())?.y).toBe(0);
     await page.close();
   });
 });

@@ -10,9 +10,10 @@ import type { Simulator } from "../sim/simulator.ts";
 
 /**
  * Runs a monitor on each node that is on, and returns what the one on `name` serves. The simulator does not play the
- * monitors, so they get the answers to the reader's probes and each other's reports in memory.
+ * monitors, so they get the answers to the reader's probes and each other's reports in memory. With `hangs`, that node's
+ * reader does not get past its first round.
  */
-export async function readDashboard(sim: Simulator, name: string) {
+export async function readDashboard(sim: Simulator, name: string, hangs?: "with a hung reader") {
   using _sockets = spyOn(listeners, "openListeners").mockReturnValue({
     open: async () => undefined,
     close: () => undefined,
@@ -20,7 +21,10 @@ export async function readDashboard(sim: Simulator, name: string) {
   using _internet = spyOn(notify, "hasInternet").mockResolvedValue(true);
   // The virtual clock would run on while a real file is read, and the reports would be stale by then.
   using _dismissals = spyOn(dismiss, "readDismissals").mockResolvedValue([]);
-  using _facts = spyOn(reader, "readAnswers").mockImplementation((node = "") => answersOf(sim, node));
+  const stale = hangs && (await answersOf(sim, name));
+  using _facts = spyOn(reader, "readAnswers").mockImplementation(
+    async (node = "") => (node === name && stale) || answersOf(sim, node),
+  );
   const options = { database: ":memory:", afterS: 120, channels: [], heartbeat: "", onLoopback: false };
   const monitors = sim.nodes
     .filter(({ isOn }) => isOn)
@@ -44,7 +48,7 @@ export async function readDashboard(sim: Simulator, name: string) {
     const [view, history]: unknown[] = [served.view, served.history("day")].map(({ text }) =>
       JSON.parse(text),
     );
-    return { view, history, metrics: served.metrics.text };
+    return { view, history, metrics: served.metrics.text, ageMs: served.ageMs(), badge: served.badge() };
   } finally {
     globalThis.fetch = fetch;
     for (const { monitor } of monitors) monitor.close();

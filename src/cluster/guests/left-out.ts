@@ -51,6 +51,19 @@ export function failbackNodeOf(
   return originOf(adjustments, guest) ?? own[0]?.fromNode;
 }
 
+/**
+ * The settings that failovers have taken from a guest, and that it still lacks. It reads no recorded value, so it also
+ * works with the records of `GuestConfigs`.
+ */
+export function lackingKeys(records: readonly AdjustmentRecord[], guest: Guest): string[] {
+  const lacking = recordsOf(records, guest)
+    .flatMap(({ adjustments }) => adjustments)
+    .filter((one) => isCurrent(one) && !isHibernation(one) && one.was !== undefined)
+    .map(({ key }) => ({ key, value: guest.settings.get(key) }))
+    .filter((present) => present.value === undefined || isPlaceholder(present));
+  return [...new Set(lacking.map(({ key }) => key))];
+}
+
 /** Returns undefined if the guest has not failed over from that node, or has failed back since. */
 export function leftOutOn(
   records: readonly AdjustmentRecord[],

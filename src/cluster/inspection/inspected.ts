@@ -166,7 +166,7 @@ export interface InspectedNode {
   /** The transfers of tailmox that the node is sending. */
   readonly tickets?: readonly Ticket[];
   readonly zfsRuns?: readonly ZfsRun[];
-  /** The replication jobs of the cluster, and how the runs on this node went. */
+  /** The replication jobs of the cluster, and how the runs on this node went. A node that is silent has none. */
   readonly replication?: { readonly jobs: readonly ReplicationJob[]; readonly states: readonly JobState[] };
   readonly untriedJobs?: readonly UntriedJob[];
   readonly failovers?: FailoverFile | undefined;

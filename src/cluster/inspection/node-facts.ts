@@ -201,7 +201,7 @@ export function factsOf(
     },
     tickets: ticketsFrom(node.name, text("tickets"), text("uptime")),
     zfsRuns: zfsRuns(text("copies") ?? "", text("zfsRuns") ?? "", jobs, gathered?.clockMs ?? 0),
-    replication: { jobs, states: parseReplicationState(states) },
+    ...(gathered && { replication: { jobs, states: parseReplicationState(states) } }),
     initialSyncs: initialSyncs(text("firstCopies") ?? "", gathered?.clockMs ?? 0, upMs),
     lateCopies: gathered && lateCopies(states, jobsText, gathered.clockMs),
     untriedJobs: untriedJobs(node.name, owners ?? new Map(), parseSections(jobsText), states),

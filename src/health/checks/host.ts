@@ -2,7 +2,7 @@
 
 import type { InspectedCluster, InspectedNode } from "../../cluster/inspection/inspected.ts";
 import { listed, size } from "../../format.ts";
-import type { FileSystem } from "../../host/free-space.ts";
+import { type FileSystem, fileSystemOf } from "../../host/free-space.ts";
 import { commandFailed, runOrThrow } from "../../host/run.ts";
 import { systemFillOf } from "../../space/limits.ts";
 import { poolOf } from "../../storage-tools/volume-names.ts";
@@ -46,10 +46,7 @@ function shortFileSystems(node: InspectedNode): Short[] {
 }
 
 function holdsDatabase({ condition }: InspectedNode, mountPoint: string): boolean {
-  const above = (condition?.fileSystems ?? [])
-    .map((one) => one.mountPoint)
-    .filter((path) => "/var/lib/pve-cluster".startsWith(path));
-  return mountPoint === above.toSorted().at(-1);
+  return mountPoint === fileSystemOf(condition?.fileSystems ?? [], "/var/lib/pve-cluster")?.mountPoint;
 }
 
 function describe(name: string, { mountPoint, lacks, ...space }: Short): string {

@@ -1,16 +1,17 @@
 /** Puts the owner's figures together (schema.ts). It is pure, and reads nothing that the health checks have not read. */
 
-import type { InspectedCluster } from "../../cluster/inspection/inspected.ts";
+import { failoversOf, type InspectedCluster } from "../../cluster/inspection/inspected.ts";
 import { inspectedSites } from "../../cluster/inspection/sites.ts";
 import type { Sites } from "../../cluster/sites/sites.ts";
 import { counted, listed } from "../../format.ts";
 import { isTestVmid } from "../../state/records/scheduled-tests.ts";
+import { pointsOfDeleted } from "../../versions/known-points.ts";
 import { assessProtection, type GuestProtection } from "../guest-protection.ts";
 import { type GuestFacts, ifSitesAreLost } from "../site-loss.ts";
 import { type KnownGuests, locateGuests, withPresentOwners } from "../situation/guests.ts";
-import { guestFiguresOf, type Prospect } from "./guests.ts";
+import { guestFiguresOf, type Prospect, pointFigures } from "./guests.ts";
 import { outagePlansOf } from "./outages.ts";
-import { poolFiguresOf } from "./pools.ts";
+import { backupStoragesOf, poolFiguresOf } from "./pools.ts";
 import type { FigureLevel, Figures, GuestFigures } from "./schema.ts";
 import { GUEST_STATES, type GuestState, isProtected, missingData } from "./states.ts";
 
@@ -20,6 +21,8 @@ export function figuresOf(facts: InspectedCluster, given: KnownGuests | undefine
   return {
     summary: summaryOf(guests),
     guests,
+    deletedGuests: given ? deletedGuests(facts, given) : [],
+    backupStorages: given ? backupStoragesOf(facts, given) : [],
     ...poolFiguresOf(facts, given, nowMs),
     outages: outagePlansOf(facts, guests ?? []),
   };
@@ -36,6 +39,13 @@ function allGuests(facts: InspectedCluster, given: KnownGuests, nowMs: number): 
     .map(([guest, node]) => ({ guest, node, name: null, running: null }));
   return [...locateGuests(facts, known), ...added]
     .map((one) => figures(one, prospects.get(one.guest)))
+    .sort((a, b) => Number(a.guest) - Number(b.guest));
+}
+
+function deletedGuests({ members }: InspectedCluster, known: KnownGuests): Figures["deletedGuests"] {
+  const owners = members.find(({ here }) => here)?.owners ?? known.cluster.homes;
+  return [...pointsOfDeleted(known, failoversOf(members), owners)]
+    .map(([guest, points]) => ({ guest, points: points.map(pointFigures) }))
     .sort((a, b) => Number(a.guest) - Number(b.guest));
 }
 

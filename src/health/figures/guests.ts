@@ -17,12 +17,13 @@ import { formatItem, volumeItem } from "../../placement/left-out.ts";
 import { unmirroredDisks } from "../../placement/needs-mirror.ts";
 import { whyOnlyByName } from "../../placement/selection.ts";
 import type { GuestSetup } from "../../pve/guests/guest.ts";
+import { jobsOf } from "../../pve/replication/jobs.ts";
 import { isRecentBackup } from "../../replica-plan/backup-age.ts";
 import { stepOf } from "../../replica-plan/plan.ts";
 import { whyOf } from "../../replica-plan/wording.ts";
 import { guestsOf } from "../../state/problem.ts";
 import { awaitedSync } from "../../state/records/initial-syncs.ts";
-import { knownPoints } from "../../versions/known-points.ts";
+import { type KnownPoint, knownPoints } from "../../versions/known-points.ts";
 import { isCopyLate } from "../checks/backups.ts";
 import { strandedGuests } from "../checks/holds.ts";
 import { fixesOf, formatProblems, survives } from "../guest-protection.ts";
@@ -32,7 +33,7 @@ import type { LocatedGuest } from "../situation/schema.ts";
 import { lastTests } from "../test-failovers.ts";
 import { transferOf } from "../transfers.ts";
 import { adviceIn } from "./advice.ts";
-import type { FigureLevel, GuestFigures } from "./schema.ts";
+import type { FigureLevel, GuestFigures, RestorePoint } from "./schema.ts";
 import type { GuestState } from "./states.ts";
 
 /** What becomes of a guest if its site fails, and if only its node does. */
@@ -120,10 +121,14 @@ export function guestFiguresOf(facts: InspectedCluster, known: KnownGuests, nowM
         ? { time: Math.floor(test.atMs / 1000), outcome: test.outcome, message: test.message }
         : null,
       transfer: own.transfer,
-      points: points.map(({ timeMs, ...point }) => ({ ...point, time: Math.floor(timeMs / 1000) })),
+      points: points.map(pointFigures),
       pointsUnknownOn: unknownOn,
     };
   };
+}
+
+export function pointFigures({ timeMs, ...point }: KnownPoint): RestorePoint {
+  return { ...point, time: Math.floor(timeMs / 1000) };
 }
 
 /** Until the target has shown its replica, only the plan says what that lacks, and it knows nothing of devices. */
@@ -162,7 +167,8 @@ function startsUnasked(cluster: ClusterFacts, { guest, assessment }: Prospect): 
 function reportsOn({ members }: InspectedCluster, { cluster }: KnownGuests, id: string, node: string) {
   const home = members.find(({ name }) => name === node);
   const isOwn = ({ guest }: { readonly guest: string }) => guest === id;
-  const jobs = members.find(({ here }) => here)?.replication?.jobs ?? [];
+  // If this node has not reported lately, the jobs are unknown, which must not count as none.
+  const jobs = members.find(({ here }) => here)?.replication?.jobs ?? jobsOf(cluster);
   const problems = (home?.applied?.parts ?? []).flatMap((part) => part.problems);
   return {
     jobs: jobs.filter((job) => isOwn(job) && !job.isBeingRemoved),

@@ -2,11 +2,13 @@
 
 import type { InspectedCluster, InspectedNode } from "../../cluster/inspection/inspected.ts";
 import { size } from "../../format.ts";
+import { fileSystemOf } from "../../host/free-space.ts";
 import type { NodeFacts } from "../../placement/node-facts.ts";
 import { type Capacity, fillOf } from "../../space/limits.ts";
 import { bytesOf, LARGE_CHANGE, samplesOf, type Trend } from "../../space/trend.ts";
+import { COPIES_PATH, COPIES_STORAGE } from "../../state/records/backup-copies.ts";
 import type { SpaceSample } from "../../state/records/space-samples.ts";
-import { listedPoolsOf } from "../../storage/probed.ts";
+import { hasArchiveVolume, listedPoolsOf } from "../../storage/probed.ts";
 import { whenFull } from "../checks/growth.ts";
 import type { KnownGuests } from "../situation/guests.ts";
 import type { Figures, PoolFigures } from "./schema.ts";
@@ -33,6 +35,23 @@ export function poolFiguresOf(
     pools: found.flatMap(({ pools }) => pools),
     poolsUnknownOn: found.flatMap(({ unknown }) => unknown),
   };
+}
+
+export function backupStoragesOf(
+  { members }: InspectedCluster,
+  { cluster, nodes }: KnownGuests,
+): Figures["backupStorages"] {
+  return members.flatMap(({ name: node, condition }) => {
+    const isUsed = cluster.backupCopies.some(
+      ({ from, to, storage }) => to === node || (from === node && storage === COPIES_STORAGE),
+    );
+    const offered = nodes.find(({ name }) => name === node);
+    if (!isUsed || (offered && hasArchiveVolume(offered))) return [];
+    const found = fileSystemOf(condition?.fileSystems ?? [], COPIES_PATH);
+    if (!found) return [];
+    const { mountPoint, totalBytes, freeBytes } = found;
+    return { node, mountPoint, totalBytes, freeBytes };
+  });
 }
 
 interface Pool extends Capacity {
@@ -99,12 +118,22 @@ function figuresOf(member: InspectedNode, pool: Pool, nowMs: number): PoolFigure
     ...{ node, pool: name, totalBytes, freeBytes },
     level: isShort || pool.isTroubled ? "danger" : days !== undefined && days < SOON_DAYS ? "advice" : "good",
     parts: parts ?? { ...NOTHING, unmeasured: totalBytes - freeBytes },
+    largest: largestIn(parts && last),
     measured: last && parts ? Math.floor(last.atMs / 1000) : null,
     bytesPerDay: trend?.bytesPerDay ?? null,
     fullInDays: days === undefined ? null : Math.round(days * 10) / 10,
-    trend: describeTrend(trend, totalBytes),
+    trend: describeTrend(trend, totalBytes, lasting.freeBytes - freeBytes),
     days: samples.map(({ atMs, usedBytes }) => ({ time: Math.floor(atMs / 1000), usedBytes })),
   };
+}
+
+const MOST_NAMED = 3;
+
+function largestIn(sample: SpaceSample | undefined): PoolFigures["largest"] {
+  return Object.entries(sample?.byGuest ?? {})
+    .map(([guest, bytes]) => ({ guest, bytes }))
+    .sort((a, b) => b.bytes - a.bytes)
+    .slice(0, MOST_NAMED);
 }
 
 /** A failover or a migration turns replicas into guests, and guests into replicas, without changing the pool's fill. */
@@ -143,10 +172,14 @@ function partsOf(
 /** A change of less than this share of a pool in a day is not worth a figure. */
 const STEADY = 0.0002;
 
-function describeTrend(trend: Trend | undefined, totalBytes: number): string {
+function describeTrend(trend: Trend | undefined, totalBytes: number, pointBytes: number): string {
   const { bytesPerDay, fullInDays } = trend ?? {};
   if (bytesPerDay === undefined) return "no trend yet";
   if (fullInDays === undefined && Math.abs(bytesPerDay) < STEADY * totalBytes) return "steady";
   const change = `${bytesPerDay > 0 ? "grows" : "shrinks"} by ${size(Math.abs(bytesPerDay))} a day`;
-  return fullInDays === undefined ? change : `${change}, full ${whenFull(fullInDays)}`;
+  if (fullInDays === undefined) return change;
+  // Without them, the free space and the rate would give another date.
+  const points =
+    pointBytes >= bytesPerDay ? `, after ${size(pointBytes)} of restore points have given way` : "";
+  return `${change}, full ${whenFull(fullInDays)}${points}`;
 }

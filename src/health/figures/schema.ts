@@ -15,8 +15,10 @@ const level = z.enum(["good", "advice", "unknown", "danger"]);
 export type FigureLevel = z.infer<typeof level>;
 
 const restorePoint = z.object({
-  /** "saved" is unreplicated changes, or the state that a restore has replaced. */
-  kind: z.enum(["scheduled", "snapshot", "saved", "backup"]),
+  /** "saved" is unreplicated changes, or the state that a restore has replaced. "deleted" is a deleted guest's replica. */
+  kind: z.enum(["scheduled", "snapshot", "saved", "backup", "deleted"]),
+  /** What `tailmox restore` calls it on the node that reports this. */
+  name: line.default(""),
   time,
   /** The nodes that have it, or the storage of a backup. */
   on: z.array(line),
@@ -75,7 +77,7 @@ const guestFigures = z.object({
       text: line,
     })
     .nullable(),
-  /** The oldest comes first. Of the backups, they include the newest on each storage. */
+  /** The oldest comes first. Of many backups on one storage, some in the middle are left out. */
   points: z.array(restorePoint),
   /** The nodes that may have further points, but could not be read. */
   pointsUnknownOn: z.array(line),
@@ -94,6 +96,8 @@ const poolFigures = z.object({
   level,
   /** They add up to the used bytes. "points" includes the snapshots on which the next syncs build. */
   parts: z.record(z.enum(POOL_PARTS), bytes),
+  /** The guests and replicas whose disks take the most, the largest first. */
+  largest: z.array(z.object({ guest: line, bytes })).default([]),
   /** When the parts were measured. */
   measured: time.nullable(),
   /** The change on a usual day, without restore points, which give way. */
@@ -137,6 +141,12 @@ export const figuresSchema = z.object({
   }),
   /** By VMID. It is null if the guests could not be read. */
   guests: z.array(guestFigures).nullable(),
+  /** The VMIDs that no guest has any more, and of which something is kept. */
+  deletedGuests: z.array(z.object({ guest: line, points: z.array(restorePoint) })).default([]),
+  /** The file systems that hold nightly backups. Where those have a thin volume, they are part of its pool instead. */
+  backupStorages: z
+    .array(z.object({ node: line, mountPoint: line, totalBytes: bytes, freeBytes: bytes }))
+    .default([]),
   /** The pools that take part in replication. */
   pools: z.array(poolFigures),
   /** The nodes whose pools could not be read. */

@@ -2,9 +2,9 @@
 
 import { formatAgo, formatOld, isFuture } from "../../ages.ts";
 import type { GuestConfigs } from "../../cluster/guests/guest-configs.ts";
-import { failbackNodeOf } from "../../cluster/guests/left-out.ts";
+import { failbackNodeOf, lackingKeys } from "../../cluster/guests/left-out.ts";
 import { failoversOf, type InspectedCluster } from "../../cluster/inspection/inspected.ts";
-import { counted, longTime } from "../../format.ts";
+import { counted, listed, longTime } from "../../format.ts";
 import { dataTimeOf, formatAdjustments, verdictOf } from "../../placement/assessment.ts";
 import { whyOnlyByName } from "../../placement/selection.ts";
 import { isMeantToRun } from "../../pve/guests/guest.ts";
@@ -49,12 +49,14 @@ export function locateGuests(
     .filter(getsVerdict)
     .map((guest) => {
       const origin = failbackNodeOf(records, guest);
+      const lacks = lackingKeys(adjustments, guest);
       return {
         guest: guest.id,
         name: guest.name ?? null,
         node: guest.home,
         running: nodes.get(guest.home)?.guestProcesses?.some(({ id }) => id === guest.id) ?? null,
         failedOverFrom: origin !== undefined && origin !== guest.home && nodes.has(origin) ? origin : null,
+        ...(lacks.length > 0 && { lacks }),
       };
     })
     .sort((a, b) => Number(a.guest) - Number(b.guest));
@@ -169,7 +171,7 @@ export function movedGuest(
   records: readonly FailoverRecord[],
   times?: Times,
 ): AffectedGuest {
-  const { guest, running, failedOverFrom } = located;
+  const { guest, running, failedOverFrom, lacks } = located;
   const record = records.findLast((one) => one.guest === guest && one.fromNode === failedOverFrom);
   // A guest on shared storage has no recovery point.
   const pointMs = record?.copiedMs || undefined;
@@ -183,6 +185,6 @@ export function movedGuest(
       pointMs !== undefined && times
         ? formatPoint(pointMs, record?.backup !== undefined, failedOverFrom ?? "", times)
         : "",
-    remark: "",
+    remark: lacks ? `without ${listed(lacks)} until the failback` : "",
   };
 }

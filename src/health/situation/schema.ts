@@ -16,6 +16,8 @@ export const locatedGuest = z.object({
   running: z.boolean().nullable(),
   /** The node to which a failback would return it. It is null if the guest has not been failed over. */
   failedOverFrom: line.nullable(),
+  /** The settings that its failover has left out, such as "mp0". It is absent if there are none. */
+  lacks: z.array(line).optional(),
 });
 export type LocatedGuest = z.infer<typeof locatedGuest>;
 

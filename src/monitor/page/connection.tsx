@@ -4,42 +4,39 @@ import { ago, clock } from "./format.ts";
 
 /** The monitor updates the view every minute, so at this age two updates are missing. */
 const OLD_MS = 150_000;
+/** A single lost response is not worth a warning. */
+const FEW_ANSWERS_MS = 20_000;
 
-/** Shows the age of the data when updates stop, and links to the other nodes' dashboards. */
-export function Connection({
-  seen,
-  problem,
-  now,
-}: {
-  seen: Seen | undefined;
-  problem: ViewProblem;
-  now: number;
-}) {
-  const ageMs = seen ? now - seen.newAt : 0;
-  const isOld = ageMs >= (problem ? FEW_ANSWERS_MS : OLD_MS);
+/** The sentence that replaces the headline once the view says nothing about the present. */
+export function whyOutdated(seen: Seen, problem: ViewProblem, now: number): string | undefined {
+  const isLost = problem !== undefined && now - seen.heardAt >= FEW_ANSWERS_MS;
+  if (!isLost && now - seen.readAt < OLD_MS) return undefined;
+  return `${seen.view.asked} ${problem === "silent" ? "is not responding" : "has no new data"}`;
+}
+
+/** It stays at the top of the screen, and links to the other nodes' dashboards. */
+export function Outdated({ why, seen, now }: { why: string; seen: Seen; now: number }) {
   return (
     <div class="connection">
-      {!seen && problem === "silent" && <p role="alert">The monitor is not responding. Retrying.</p>}
-      {!seen && problem === "starting" && (
-        <p>The monitor has just started and is collecting its first data.</p>
-      )}
-      {seen && isOld && (
-        <>
-          <p>
-            <strong role="alert">
-              {seen.view.asked} {problem === "silent" ? "is not responding." : "has no new data."}
-            </strong>{" "}
-            The data below is from {clock(seen.view.time)}, {ago(0, ageMs / 1000)}.
-          </p>
-          <OtherMembers view={seen.view} />
-        </>
-      )}
+      <p>
+        <strong role="alert">{why}.</strong> The data below is from {clock(seen.readAt / 1000)},{" "}
+        {ago(seen.readAt / 1000, now / 1000)}.
+      </p>
+      <OtherMembers view={seen.view} />
     </div>
   );
 }
 
-/** A single lost response is not worth a warning. */
-const FEW_ANSWERS_MS = 20_000;
+export function Loading({ problem }: { problem: ViewProblem }) {
+  if (problem === "silent") return <p role="alert">The monitor is not responding. Retrying.</p>;
+  return (
+    <p>
+      {problem
+        ? "The monitor has just started and is collecting its first data."
+        : "Loading the cluster status."}
+    </p>
+  );
+}
 
 function OtherMembers({ view }: { view: ClusterView }) {
   const others = view.members.filter(({ here, online }) => !here && online !== false);

@@ -1,11 +1,13 @@
 import { useCallback, useEffect, useRef, useState } from "preact/hooks";
 import type { ClusterView, HistoryView, Span } from "../view.ts";
 
-/** The newest view. Its age is measured by the browser's clock, because the nodes' clocks may differ from it. */
+/** The newest view. The times are by the browser's clock, because the nodes' clocks may differ from it. */
 export interface Seen {
   readonly view: ClusterView;
-  /** When it arrived, in ms since 1970. */
-  readonly newAt: number;
+  /** When its facts were read, in ms since 1970. */
+  readonly readAt: number;
+  /** When the monitor last responded. */
+  readonly heardAt: number;
 }
 
 /** Why there is no new view. "starting" means that the monitor responds but has no data yet. */
@@ -19,12 +21,19 @@ export function useView(): { seen: Seen | undefined; problem: ViewProblem; now: 
   const [problem, setProblem] = useState<ViewProblem>();
   const [now, setNow] = useState(Date.now());
   const refresh = useCallback(async () => {
-    const view = await read<ClusterView>("api/view");
-    const newAt = Date.now();
-    setNow(newAt);
-    setProblem(typeof view === "string" ? view : undefined);
-    // A monitor that hangs keeps serving the same view, which must not count as new.
-    if (typeof view === "object") setSeen((last) => (last?.view.time === view.time ? last : { view, newAt }));
+    // A tab that has been hidden for hours must not look current while its request waits.
+    setNow(Date.now());
+    const answer = await read<ClusterView>("api/view");
+    const heardAt = Date.now();
+    setNow(heardAt);
+    setProblem(typeof answer === "string" ? answer : undefined);
+    if (typeof answer === "string") return;
+    const { value: view, ageMs } = answer;
+    setSeen((last) => ({
+      view: last?.view.time === view.time ? last.view : view,
+      readAt: heardAt - ageMs,
+      heardAt,
+    }));
   }, []);
   useRepeated(refresh, VIEW_EVERY_MS);
   return { seen, problem, now };
@@ -38,8 +47,8 @@ const HISTORY_EVERY_MS = 60_000;
 export function useHistory(span: Span): HistoryView | undefined {
   const [history, setHistory] = useState<HistoryView>();
   const refresh = useCallback(async () => {
-    const value = await read<HistoryView>(`api/history?span=${span}`);
-    if (typeof value === "object") setHistory(sinceBegun(value));
+    const answer = await read<HistoryView>(`api/history?span=${span}`);
+    if (typeof answer === "object") setHistory(sinceBegun(answer.value));
   }, [span]);
   useRepeated(refresh, HISTORY_EVERY_MS);
   return history;
@@ -65,10 +74,10 @@ export function sinceBegun(history: HistoryView): HistoryView {
 
 const LEAST_STEPS = 30;
 
-async function read<T extends object>(path: string): Promise<T | "silent" | "starting"> {
+async function read<T>(path: string): Promise<{ value: T; ageMs: number } | "silent" | "starting"> {
   try {
     const answer = await fetch(path, { signal: AbortSignal.timeout(10_000), cache: "no-store" });
-    if (answer.ok) return await answer.json();
+    if (answer.ok) return { value: await answer.json(), ageMs: 1000 * Number(answer.headers.get("age")) };
     return answer.status === 503 ? "starting" : "silent";
   } catch {
     return "silent";
@@ -76,7 +85,7 @@ async function read<T extends object>(path: string): Promise<T | "silent" | "sta
 }
 
 /** Calls `run` repeatedly without overlap. It pauses while the tab is hidden, and resumes at once when it is shown. */
-function useRepeated(run: () => Promise<void>, everyMs: number): void {
+export function useRepeated(run: () => Promise<void>, everyMs: number): void {
   const timer = useRef<number>(undefined);
   useEffect(() => {
     let ended = false;

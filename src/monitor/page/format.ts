@@ -27,7 +27,7 @@ export function sentence(what: string): string {
   return what.replace(FIRST_WORDS, (word) => capitalized(word));
 }
 
-const FIRST_WORDS = /^(?:a|an|the|no|its?|guests?|copy|replication|reachable|stays) /;
+const FIRST_WORDS = /^(?:a|an|the|no|its?|guests?|copy|replication|reachable|stays|without) /;
 
 /** For a text that begins with an ordinary word. */
 export function capitalized(text: string): string {

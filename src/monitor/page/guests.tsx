@@ -2,6 +2,7 @@ import { listed } from "../../format.ts";
 import type { GuestFigures } from "../../health/figures/schema.ts";
 import { leaveOutCommand } from "../../health/figures/states.ts";
 import type { ClusterView } from "../view.ts";
+import { Prose } from "./command.tsx";
 import { age, capitalized, exactTime, sentence } from "./format.ts";
 import { leadingSituation } from "./headline.ts";
 import { Ago, Fold, GuestName, Section, Sign } from "./parts.tsx";
@@ -85,7 +86,7 @@ export function Guests({ view, guests, search, onSearch }: Props) {
 function Row({ guest, view }: { guest: GuestFigures; view: ClusterView }) {
   const { type, node, source, dataTime, target } = guest;
   const since = view.situation?.since ?? null;
-  const origin = view.guests?.find((one) => one.guest === guest.guest)?.failedOverFrom;
+  const { failedOverFrom: origin, lacks } = view.guests?.find((one) => one.guest === guest.guest) ?? {};
   return (
     <tr>
       <th scope="row">
@@ -100,7 +101,8 @@ function Row({ guest, view }: { guest: GuestFigures; view: ClusterView }) {
         <Protection guest={guest} view={view} />
       </td>
       <td data-label="Left out">
-        <LeftOut guest={guest} />
+        {lacks && <span class="warning">{listed(lacks)}, since its failover</span>}
+        {(!lacks || Boolean(guest.leftOut?.length)) && <LeftOut guest={guest} />}
       </td>
       <td data-label="Age of its data">
         {dataTime === null ? (
@@ -159,12 +161,12 @@ function Protection({ guest, view }: { guest: GuestFigures; view: ClusterView })
       {transfer && <Progress transfer={transfer} isNamed={state === "first-sync"} />}
       {[...fixes, ...(reach?.fixes ?? [])].map((fix) => (
         <small key={fix} class="fix">
-          <b>Fix:</b> {fix}
+          <b>Fix:</b> <Prose text={fix} />
         </small>
       ))}
       {choice && (
         <small class="fix">
-          <b>To do without it:</b> {choice}
+          <b>To do without it:</b> <Prose text={choice} />
         </small>
       )}
     </>

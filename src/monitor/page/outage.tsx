@@ -2,8 +2,10 @@ import { counted, listed } from "../../format.ts";
 import { outageCommands } from "../../health/figures/commands.ts";
 import type { OutagePlan } from "../../health/figures/schema.ts";
 import type { ClusterView } from "../view.ts";
+import { Command, Prose } from "./command.tsx";
 import { pageOf } from "./connection.tsx";
-import { Command, Section } from "./parts.tsx";
+import { Section } from "./parts.tsx";
+import { RunButton } from "./run.tsx";
 
 /** What to do if a site fails. During an outage, the top of the page has the command instead. */
 export function OutagePlans({ view }: { view: ClusterView }) {
@@ -60,6 +62,13 @@ function Plan({ plan, view }: { plan: OutagePlan; view: ClusterView }) {
       <div class="foot">
         <p>
           Afterwards, <code>{failback}</code> returns them.
+        </p>
+        <p>
+          To try it without harm:{" "}
+          <code>
+            <Prose text={`${failover} --test`} />
+          </code>{" "}
+          <RunButton command={`${failover} --test`} label="Test" />
         </p>
         {nodes.includes(view.asked) && (
           <p>

@@ -2,7 +2,7 @@ import { render } from "preact";
 import { useEffect, useState } from "preact/hooks";
 import { worstFirst } from "../../health/figures/states.ts";
 import type { ClusterView } from "../view.ts";
-import { Connection } from "./connection.tsx";
+import { Loading, Outdated, whyOutdated } from "./connection.tsx";
 import { useView } from "./data.ts";
 import { clock } from "./format.ts";
 import { Guests } from "./guests.tsx";
@@ -14,25 +14,37 @@ import { Lines } from "./map.tsx";
 import { OutagePlans } from "./outage.tsx";
 import { Section } from "./parts.tsx";
 import { Points } from "./points.tsx";
+import { Runs } from "./run.tsx";
 import { Advice, Events, Findings, Ring } from "./sections.tsx";
 import { Space } from "./space.tsx";
 import { Summary } from "./summary.tsx";
 
-/** The dashboard answers the owner's questions in the order of `tailmox status`. It cannot change the cluster. */
+/** The dashboard answers the owner's questions in the order of `tailmox status`. */
 function Page() {
   const { seen, problem, now } = useView();
   const view = seen?.view;
-  const title = view && `${headlineOf(view).headline} (${view.cluster})`;
+  const outdated = seen && whyOutdated(seen, problem, now);
+  const title = view && `${outdated ?? headlineOf(view).headline} (${view.cluster})`;
   useEffect(() => {
     if (title !== undefined) document.title = title;
   }, [title]);
+  const hasView = view !== undefined;
+  // The browser has looked for the link's target before the first view arrived.
+  useEffect(() => {
+    if (hasView) document.getElementById(location.hash.slice(1))?.scrollIntoView();
+  }, [hasView]);
   return (
     <>
       <TopBar view={view} />
-      <Connection seen={seen} problem={problem} now={now} />
-      <main>
-        {!view && !problem && <p>Loading the cluster status.</p>}
-        {view && <Answers view={view} />}
+      {seen && outdated && <Outdated why={outdated} seen={seen} now={now} />}
+      <main class={outdated && "outdated"}>
+        {view ? (
+          <Runs view={view}>
+            <Answers view={view} isOutdated={outdated !== undefined} />
+          </Runs>
+        ) : (
+          <Loading problem={problem} />
+        )}
       </main>
     </>
   );
@@ -70,7 +82,7 @@ function TopBar({ view }: { view: ClusterView | undefined }) {
   );
 }
 
-function Answers({ view }: { view: ClusterView }) {
+function Answers({ view, isOutdated }: { view: ClusterView; isOutdated: boolean }) {
   const { figures, time: now } = view;
   const [search, setSearch] = useState("");
   const wanted = search.trim().toLowerCase();
@@ -81,10 +93,10 @@ function Answers({ view }: { view: ClusterView }) {
     );
   return (
     <>
-      <Summary view={view} />
+      <Summary view={view} isOutdated={isOutdated} />
       <Findings findings={urgentFindings(view)} />
       <Guests view={view} guests={matching ?? null} search={search} onSearch={setSearch} />
-      <Points guests={matching ?? []} now={now} />
+      <Points guests={matching ?? []} deleted={figures?.deletedGuests ?? []} now={now} />
       {figures && <Space figures={figures} now={now} />}
       {!leadingSituation(view) && <OutagePlans view={view} />}
       <Section id="cluster" title="Nodes, links and events" lead={view.verdict.spare}>

@@ -50,17 +50,12 @@ export function Ago({ time, now }: { time: number; now: number }) {
   );
 }
 
-export function GuestName({ guest: { guest, name } }: { guest: GuestFigures }) {
+export function GuestName({ guest: { guest, name } }: { guest: Pick<GuestFigures, "guest" | "name"> }) {
   return (
     <span class="guest">
       <span class="vmid">{guest}</span> {name}
     </span>
   );
-}
-
-/** One click selects all of it. A page without HTTPS may not write to the clipboard. */
-export function Command({ text }: { text: string }) {
-  return <code class="command">{text}</code>;
 }
 
 interface SectionProps {

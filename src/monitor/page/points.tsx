@@ -1,20 +1,32 @@
 import { counted, listed } from "../../format.ts";
-import type { GuestFigures, RestorePoint } from "../../health/figures/schema.ts";
+import type { Figures, GuestFigures, RestorePoint } from "../../health/figures/schema.ts";
+import { Prose } from "./command.tsx";
 import { age, exactTime } from "./format.ts";
 import { Fold, GuestName, Section } from "./parts.tsx";
+import { RunButton } from "./run.tsx";
 import { axisOf } from "./timeline.ts";
 
 const KINDS: Readonly<Record<RestorePoint["kind"], string>> = {
   scheduled: "Scheduled point",
   snapshot: "Your snapshot",
-  backup: "Newest backup",
+  backup: "Backup",
   saved: "Saved data",
+  deleted: "Last replica",
 };
+
+type Owner = Pick<GuestFigures, "guest" | "name" | "points" | "pointsUnknownOn">;
+
+interface Props {
+  readonly guests: readonly Owner[];
+  readonly deleted: Figures["deletedGuests"];
+  readonly now: number;
+}
 
 const at = (position: number) => ({ left: `${100 * position}%` });
 
 /** Each kind of point has its own shape. One that would be lost together with the guest's node is hollow. */
-export function Points({ guests, now }: { guests: readonly GuestFigures[]; now: number }) {
+export function Points({ guests: present, deleted, now }: Props) {
+  const guests = [...present, ...deleted.map((one) => ({ ...one, name: "(deleted)", pointsUnknownOn: [] }))];
   if (guests.length === 0) return null;
   const all = guests.flatMap(({ points }) => points);
   const axis = axisOf(all, now);
@@ -63,7 +75,7 @@ export function Points({ guests, now }: { guests: readonly GuestFigures[]; now: 
               )}
             </ul>
             <p>
-              To choose one, run <code>tailmox restore VMID --list</code>
+              Open a guest for the dates. <code>tailmox restore VMID --list</code> also has its directories.
             </p>
           </div>
         )}
@@ -72,43 +84,60 @@ export function Points({ guests, now }: { guests: readonly GuestFigures[]; now: 
   );
 }
 
-function Timeline({
-  guest,
-  axis,
-  now,
-}: {
-  guest: GuestFigures;
-  axis: ReturnType<typeof axisOf>;
-  now: number;
-}) {
+function Timeline({ guest, axis, now }: { guest: Owner; axis: ReturnType<typeof axisOf>; now: number }) {
   const { points, pointsUnknownOn: unknownOn } = guest;
   const [oldest] = points;
   return (
     <li>
-      <GuestName guest={guest} />
-      <div class="track" aria-hidden="true">
-        {axis.ticks.map(({ position }) => (
-          <i key={position} class="tick" style={at(position)} />
-        ))}
-        {oldest && <i class="span" style={at(axis.positionOf(oldest.time))} />}
-        {points.map(({ kind, time, on, isElsewhere }) => (
-          <i
-            key={`${kind} ${time}`}
-            class={`point ${kind} ${isElsewhere ? "" : "local"}`}
-            style={at(axis.positionOf(time))}
-            title={`${KINDS[kind]}, ${exactTime(time)}, on ${listed(on)}`}
-          />
-        ))}
-      </div>
-      <p class="reach">
-        {oldest ? (
-          <>
-            <b>{age(oldest.time, now)}</b> <small>{counted(points.length, "point")}</small>
-          </>
-        ) : (
-          <span class="quiet">{unknownOn.length > 0 ? "unknown" : "none"}</span>
-        )}
-      </p>
+      <details>
+        <summary>
+          <GuestName guest={guest} />
+          <div class="track" aria-hidden="true">
+            {axis.ticks.map(({ position }) => (
+              <i key={position} class="tick" style={at(position)} />
+            ))}
+            {oldest && <i class="span" style={at(axis.positionOf(oldest.time))} />}
+            {points.map(({ kind, time, on, isElsewhere }) => (
+              <i
+                key={`${kind} ${time}`}
+                class={`point ${kind} ${isElsewhere ? "" : "local"}`}
+                style={at(axis.positionOf(time))}
+                title={`${KINDS[kind]}, ${exactTime(time)}, on ${listed(on)}`}
+              />
+            ))}
+          </div>
+          <p class="reach">
+            {oldest ? (
+              <>
+                <b>{age(oldest.time, now)}</b> <small>{counted(points.length, "point")}</small>
+              </>
+            ) : (
+              <span class="quiet">{unknownOn.length > 0 ? "unknown" : "none"}</span>
+            )}
+          </p>
+        </summary>
+        <ol class="dates">
+          {points.toReversed().map(({ kind, name, time, on }) => {
+            const command = `tailmox restore ${guest.guest} ${name}`;
+            return (
+              <li key={`${kind} ${name} ${time}`}>
+                <p>
+                  <b>{exactTime(time)}</b>{" "}
+                  <small>
+                    {KINDS[kind]}, on {listed(on)}
+                  </small>
+                </p>
+                <p>
+                  <code>
+                    <Prose text={command} />
+                  </code>{" "}
+                  <RunButton command={command} label="Restore" />
+                </p>
+              </li>
+            );
+          })}
+        </ol>
+      </details>
     </li>
   );
 }

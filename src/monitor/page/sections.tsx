@@ -1,4 +1,5 @@
 import type { ClusterView } from "../view.ts";
+import { Prose } from "./command.tsx";
 import { sentence, wait } from "./format.ts";
 import { Ago, Fold, levelOf, Panel, Section, Sign } from "./parts.tsx";
 
@@ -98,8 +99,10 @@ function FindingList({ findings }: { findings: Found }) {
 function Fix({ fix, fixable }: Pick<Found[number], "fix" | "fixable">) {
   return (
     <p>
-      <b>Fix:</b> {fix}
-      {fixable && !fix.includes("doctor --fix") && ". To do this automatically: tailmox doctor --fix"}
+      <b>Fix:</b> <Prose text={fix} />
+      {fixable && !fix.includes("doctor --fix") && (
+        <Prose text=". To do this automatically: tailmox doctor --fix" />
+      )}
     </p>
   );
 }

@@ -1,15 +1,31 @@
-import { size } from "../../format.ts";
+import { listed, size } from "../../format.ts";
 import { fillPercent, PART_NAMES, shownParts } from "../../health/figures/parts.ts";
-import type { Figures, PoolFigures } from "../../health/figures/schema.ts";
+import type { Figures, GuestFigures, PoolFigures } from "../../health/figures/schema.ts";
 import { capitalized } from "./format.ts";
 import { Ago, Section, Sign } from "./parts.tsx";
 
-export function Space({ figures: { pools, poolsUnknownOn }, now }: { figures: Figures; now: number }) {
+export function Space({ figures, now }: { figures: Figures; now: number }) {
+  const { pools, poolsUnknownOn, backupStorages, guests } = figures;
   return (
-    <Section id="space" title="Is there room?" lead="The pools that take part in replication.">
+    <Section
+      id="space"
+      title="Is there room?"
+      lead="Where the guests, their replicas and their nightly backups are."
+    >
       <div class="cards">
         {pools.map((pool) => (
-          <Pool key={`${pool.node} ${pool.pool}`} pool={pool} now={now} />
+          <Pool key={`${pool.node} ${pool.pool}`} pool={pool} guests={guests ?? []} now={now} />
+        ))}
+        {backupStorages.map(({ node, mountPoint, freeBytes, totalBytes }) => (
+          <div key={node} class="card padded">
+            <h3>
+              {node} <span class="quiet">nightly backups</span>
+            </h3>
+            <p class="amount">
+              <b>{size(freeBytes)}</b> <span class="quiet">free of {size(totalBytes)}</span>
+            </p>
+            <small>They share the file system {mountPoint} with the node's own files.</small>
+          </div>
         ))}
         {poolsUnknownOn.map((node) => (
           <div key={node} class="card padded">
@@ -19,7 +35,7 @@ export function Space({ figures: { pools, poolsUnknownOn }, now }: { figures: Fi
             </p>
           </div>
         ))}
-        {pools.length + poolsUnknownOn.length === 0 && (
+        {pools.length + poolsUnknownOn.length + backupStorages.length === 0 && (
           <p class="card empty">No pool takes part in replication.</p>
         )}
       </div>
@@ -27,9 +43,12 @@ export function Space({ figures: { pools, poolsUnknownOn }, now }: { figures: Fi
   );
 }
 
-function Pool({ pool, now }: { pool: PoolFigures; now: number }) {
+function Pool({ pool, guests, now }: { pool: PoolFigures; guests: readonly GuestFigures[]; now: number }) {
   const { node, totalBytes, freeBytes, level, trend, measured } = pool;
   const parts = shownParts(pool);
+  const largest = pool.largest.map(({ guest, bytes }) =>
+    [guest, guests.find((one) => one.guest === guest)?.name ?? [], `(${size(bytes)})`].flat().join(" "),
+  );
   return (
     <div class="card pool">
       <div class="padded">
@@ -57,6 +76,7 @@ function Pool({ pool, now }: { pool: PoolFigures; now: number }) {
             </li>
           ))}
         </ul>
+        {largest.length > 0 && <p class="largest quiet">Largest: {listed(largest)}</p>}
       </div>
       <div class="foot">
         <p class={level === "danger" ? "warning" : ""}>

@@ -1,18 +1,26 @@
 import type { ComponentChildren } from "preact";
-import { counted, size } from "../../format.ts";
+import { size } from "../../format.ts";
 import { fillPercent } from "../../health/figures/parts.ts";
 import type { Figures, GuestFigures } from "../../health/figures/schema.ts";
 import { lastTestOf } from "../../health/figures/tests.ts";
+import { countOutcomes } from "../../health/test-outcomes.ts";
 import type { ClusterView } from "../view.ts";
 import { age, ago } from "./format.ts";
 import { headlineOf, type Level, leadingSituation } from "./headline.ts";
-import { Command, Sign } from "./parts.tsx";
+import { OutageCard } from "./outage-card.tsx";
+import { Sign } from "./parts.tsx";
 
-/** The first screen: the headline, and in an outage the next command. A screen reader announces each change. */
-export function Summary({ view }: { view: ClusterView }) {
-  const { level, headline, notes } = headlineOf(view);
+/** The first screen: the headline, and in an outage what it means and what to do. A screen reader announces each change. */
+export function Summary({ view, isOutdated }: { view: ClusterView; isOutdated: boolean }) {
+  const last = headlineOf(view);
+  const { level, headline, notes } = isOutdated
+    ? ({
+        level: "unknown",
+        headline: "The present state is unknown",
+        notes: [`The last report was: ${last.headline}`],
+      } as const)
+    : last;
   const leading = leadingSituation(view);
-  const next = leading?.next;
   return (
     <header class={`summary ${level}`}>
       <div class="verdict">
@@ -22,12 +30,7 @@ export function Summary({ view }: { view: ClusterView }) {
           {leading ? notes.map((note) => <p key={note}>{note}</p>) : <p>{notes.join(" ")}</p>}
         </div>
       </div>
-      {next && (
-        <div class="next" id="outage">
-          <p>{next.command === null ? next.text : `${next.text} (on ${view.asked}):`}</p>
-          {next.command !== null && <Command text={next.command} />}
-        </div>
-      )}
+      {leading && <OutageCard view={view} situation={leading} />}
       {!leading && view.figures && <Tiles view={view} figures={view.figures} />}
     </header>
   );
@@ -86,6 +89,8 @@ function DataTile({ guests, now }: { guests: readonly GuestFigures[]; now: numbe
 
 function TestTile({ guests, now }: { guests: readonly GuestFigures[]; now: number }) {
   const test = lastTestOf(guests);
+  const results = guests.flatMap(({ lastTest }) => lastTest ?? []);
+  const untested = guests.length - results.length;
   return (
     <Tile
       href="#protection"
@@ -93,7 +98,8 @@ function TestTile({ guests, now }: { guests: readonly GuestFigures[]; now: numbe
       value={test ? ago(test.time, now) : "none yet"}
       level={test && test.failed.length > 0 ? "danger" : undefined}
     >
-      {test && `${test.passed.length} of ${counted(guests.length, "guest")} started`}
+      {test && countOutcomes(results)}
+      {test && untested > 0 && `; ${untested} not tested`}
     </Tile>
   );
 }

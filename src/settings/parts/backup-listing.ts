@@ -111,7 +111,10 @@ async function readOccasion(here: Reader, facts: ClusterFacts, node: string, dep
     ...logs.map((name) => `${BACKUP_LOGS}/${name}`),
   ] as const;
   const ended = logs.length > 0 ? (await here.run(grep, { timeoutMs: 30_000 })).stdout.split("\n") : [];
-  const matters = [...dependent, ...ofOthers, ...copies, ...ended];
+  const ofDeleted = (facts.listings.find(({ id }) => id === node)?.archives ?? []).flatMap(
+    ({ guest, volid }) => (facts.homes.has(guest) ? [] : volid),
+  );
+  const matters = [...dependent, ...ofOthers, ...copies, ...ended, ...ofDeleted];
   // An archive can be deleted, and a pool can fill, without any sign.
   const day = matters.length > 0 ? String(Math.floor(clock.now() / DAY_MS)) : "";
   const all = [day, ...offered.map(({ id }) => id), ...matters];

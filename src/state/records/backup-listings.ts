@@ -17,6 +17,8 @@ const archiveJson = z.object({
   volid: z.string().regex(/^\w[\w.-]*:[\w.:/+-]+$/),
   timeMs: z.number(),
   bytes: z.number(),
+  /** The times of the guest's earlier archives on that storage. Of a long list, it has the oldest and the newest ones. */
+  earlierMs: z.array(z.number()).optional(),
   /** It is present if the node would restore this archive in a failover. */
   restore: z
     .object({
@@ -37,7 +39,7 @@ const listingJson = z.object({
   id: nodeName,
   /** A digest of what makes the node list its storages again. */
   occasion: line,
-  /** Each guest's newest archive on each storage, for the node's own guests and for those that it would restore. */
+  /** Each guest's newest archive on each storage, for the node's own guests, those that it would restore, and deleted ones. */
   archives: z.array(archiveJson),
   /** Why a guest's newer archives, or all of them, cannot be used. */
   skipped: z.array(z.object({ guest, why: line })),

@@ -112,6 +112,18 @@ export const PERMANENT_UNITS: readonly Units[] = [
     apt: "remove",
   },
   {
+    names: ["tailmox-actions.socket", "tailmox-actions.service"],
+    sources: ["src/services/actions.ts"],
+    part: "monitor-files",
+    purpose:
+      "[Run commands for the dashboard](../howto/monitoring.md#run-commands-in-the-browser), as root. They start only if it has HTTPS, and the service only on request.",
+    createdBy: "`monitor on`",
+    removedBy: "`monitor off`",
+    leave: "step",
+    undo: "step",
+    apt: "remove",
+  },
+  {
     names: ["tailmox-certificate.timer", "tailmox-certificate.service", "tailmox-certificate-set.service"],
     sources: ["src/cluster/access/web-interface.ts"],
     part: "certificate",

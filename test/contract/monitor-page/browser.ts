@@ -10,7 +10,7 @@ export type { Browser, Page };
  * Debian's Chromium, as a user would open the page with; nothing is downloaded. In a network namespace it stands where
  * that host of the lab does.
  */
-export async function openBrowser(namespace?: string): Promise<Browser> {
+export async function openBrowser(namespace?: string, args: readonly string[] = []): Promise<Browser> {
   const installed = Bun.which("chromium");
   if (installed === null) {
     throw new UserError("E_LAB_SETUP", "there is no Chromium on this machine", {
@@ -27,7 +27,7 @@ export async function openBrowser(namespace?: string): Promise<Browser> {
       await writeFile(executablePath, `#!/bin/sh\nexec ${argv} "$@"\n`, { mode: 0o755 });
     }
     // Chromium's own sandbox does not start as root.
-    return await chromium.launch({ executablePath, args: ["--no-sandbox"], timeout: 120_000 });
+    return await chromium.launch({ executablePath, args: ["--no-sandbox", ...args], timeout: 120_000 });
   } finally {
     await rm(folder, { recursive: true });
   }

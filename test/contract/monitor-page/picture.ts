@@ -2,7 +2,6 @@
 
 import { join } from "node:path";
 import { projectDir } from "../../../lab/paths.ts";
-import { LEFT_OUT_STATE } from "../../../src/state/records/left-out.ts";
 import { runAdvice } from "../../sim/advice.ts";
 import { dashboardOn, GUESTS, homeWith, household } from "../../unit/health/figures/stories.ts";
 import { openBrowser } from "./browser.ts";
@@ -12,10 +11,6 @@ const { view, history } = await household(homeWith(GUESTS), async ({ sim, passDa
   await passDays(5, 3e8);
   await runAdvice(sim, "qm snapshot 101 before-update", "pve1");
   await passDays(3, 3e8);
-  // The simulated directory holds next to nothing.
-  const home = sim.node("pve1");
-  home.write(LEFT_OUT_STATE.path, home.read(LEFT_OUT_STATE.path)?.replace(/[\d.]+ kB/, "412 GB"));
-  await sim.wait(2_000);
   return dashboardOn(sim, "pve1");
 });
 const server = await serveRecorded({ view, history: () => history });

@@ -10,6 +10,8 @@ import {
 /** What the page is told; a test changes it under way. */
 export interface Told {
   view: ClusterView;
+  ageMs?: number;
+  runsSocket?: string;
   history: (span: Span) => HistoryView;
 }
 
@@ -21,9 +23,12 @@ export async function serveRecorded(told: Told): Promise<{ readonly port: number
   const nothing = { text: "" };
   const { stop } = await listen("127.0.0.1", port, () => ({
     view: { text: JSON.stringify(clusterView.parse(told.view)) },
+    ageMs: () => told.ageMs ?? 0,
     history: (span) => ({ text: JSON.stringify(historyView.parse(told.history(span))) }),
     facts: nothing,
     metrics: nothing,
+    badge: () => "",
+    runsSocket: told.runsSocket,
     members: [],
     names: [],
   }));

@@ -1,3 +1,4 @@
+import { failover } from "../../unit/failover/on-simulator.ts";
 import {
   dashboardOn,
   GUESTS,
@@ -5,7 +6,6 @@ import {
   household,
   withoutBackup,
 } from "../../unit/health/figures/stories.ts";
-import { chooseToLeaveOut } from "../../unit/health/figures/views.ts";
 
 export type States = Awaited<ReturnType<typeof readStates>>;
 
@@ -13,11 +13,16 @@ export type States = Awaited<ReturnType<typeof readStates>>;
 export async function readStates() {
   const lived = await household(homeWith(GUESTS), async ({ sim, passDays }) => {
     await passDays(3);
-    await chooseToLeaveOut(sim, ["103"]);
     const { view: healthy } = await dashboardOn(sim, "pve1");
     await sim.crash("pve1");
     await sim.wait(6 * 60_000);
-    return { healthy, outage: (await dashboardOn(sim, "pve2")).view };
+    const { view: outage } = await dashboardOn(sim, "pve2");
+    const guests = ["100", "101", "102", "103"];
+    await sim.run(
+      "pve2",
+      failover({ node: "pve1", guests, all: false, acceptRisks: ["alone", "second-start"] }),
+    );
+    return { healthy, outage, failedOver: (await dashboardOn(sim, "pve2")).view };
   });
   const viewOf = (configs: readonly string[], options = {}) =>
     household(homeWith(configs), async ({ sim }) => (await dashboardOn(sim, "pve1")).view, options);

@@ -10,8 +10,11 @@ import {
   MONITOR_UNIT,
   WEBHOOKS_FILE,
 } from "../../../src/monitor/installed.ts";
+import { notesPart } from "../../../src/monitor/notes.ts";
 import { monitorFilesPart, monitorPart } from "../../../src/monitor/part.ts";
 import { type GivenOptions, planMonitorOff, planMonitorOn } from "../../../src/monitor/switch.ts";
+import { DATACENTER_CFG } from "../../../src/pve/datacenter.ts";
+import { dashboardNotes } from "../../../src/pve/notes.ts";
 import { applySettings } from "../../../src/settings/apply.ts";
 import { changeSetting } from "../../../src/settings/change.ts";
 import { migrationPart } from "../../../src/settings/migration.ts";
@@ -45,9 +48,13 @@ const off = (sim: Simulator, name: string, forget = false) =>
 /** Runs the monitor's parts on these nodes at the same time, and returns what they did and their errors. */
 async function apply(sim: Simulator, names = ALL): Promise<string[]> {
   const runs = names.map((name) =>
-    sim.run(name, (cluster) => applySettings(cluster, {}, [migrationPart, monitorPart, monitorFilesPart]), {
-      isService: true,
-    }),
+    sim.run(
+      name,
+      (cluster) => applySettings(cluster, {}, [migrationPart, monitorPart, monitorFilesPart, notesPart]),
+      {
+        isService: true,
+      },
+    ),
   );
   return (await Promise.all(runs)).flatMap(({ parts }) =>
     parts.flatMap(({ done, error }) => error?.what ?? done),
@@ -94,6 +101,27 @@ describe("monitor on and off", () => {
       expect(
         JSON.stringify([urls(sim), sim.node("pve1").read(SECRETS_STATE.path), sim.output, sim.log]),
       ).not.toContain("hidden");
+    }));
+
+  test("link each dashboard in the datacenter's notes, until the owner deletes that block", () =>
+    simulate({}, async (sim) => {
+      const OWN = "#Backups%3A ask Sam\n\nkeyboard: de\n";
+      const textOn = (name: string) => sim.node(name).read(DATACENTER_CFG);
+      const linked = () => [...(dashboardNotes(textOn("pve1"))?.keys() ?? [])];
+      sim.node("pve1").write(DATACENTER_CFG, OWN);
+      const { losses } = await on(sim, "pve1");
+      expect(losses).toEqual([expect.stringContaining("Without HTTPS")]);
+      expect([linked(), await apply(sim)]).toEqual([ALL, []]);
+      await sim.run("pve3", (cluster, ui) =>
+        leaveCluster(cluster, { yes: true, dryRun: false, acceptRisks: [] }, ui),
+      );
+      await apply(sim);
+      expect([linked(), textOn("pve3")]).toEqual([["pve1", "pve2"], OWN]);
+      await off(sim, "pve2");
+      expect(textOn("pve1")).toBe(OWN);
+      await on(sim, "pve1");
+      sim.node("pve1").write(DATACENTER_CFG, OWN);
+      expect([await apply(sim), textOn("pve1")]).toEqual([[], OWN]);
     }));
 
   test("are reverted by config unset, and the nodes do not bring their copies back", () =>
@@ -214,6 +242,8 @@ describe("the secret settings", () => {
       await sim.run("pve3", (cluster, ui) =>
         leaveCluster(cluster, { yes: true, dryRun: false, acceptRisks: [] }, ui),
       );
+      // The others remove its link from the notes.
+      await apply(sim);
       expect([await apply(sim), running(sim), stored(sim).monitor]).toEqual([[], ["pve1", "pve2"], "on"]);
       expect([...urls(sim), sim.node("pve3").read(SECRETS_STATE.path)]).toEqual([
         [A],

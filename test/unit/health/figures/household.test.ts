@@ -3,7 +3,7 @@
 import { expect, test } from "bun:test";
 import type { Figures } from "../../../../src/health/figures/schema.ts";
 import { headlineOf } from "../../../../src/monitor/page/headline.ts";
-import { readVersions } from "../../../../src/versions/list.ts";
+import { readAllVersions, readVersions } from "../../../../src/versions/list.ts";
 import { typeCommand } from "../../../released/command-line.ts";
 import { runAdvice } from "../../../sim/advice.ts";
 import { overwrite } from "../../../sim/guest-writes.ts";
@@ -52,10 +52,24 @@ test(
       const { points: versions } = await sim.run("pve1", (cluster) => readVersions(cluster, ["101"]));
       const listed = versions.filter(({ kind }) => kind !== "replica").toReversed();
       expect(listed.map(({ kind }) => kind)).toContain("snapshot");
-      expect<unknown>(page.guests?.[1]?.points.map(({ kind, time, on }) => [kind, time, on])).toEqual(
-        listed.map(({ kind, timeMs, on }) => [kind, Math.floor(timeMs / 1000), on]),
+      expect<unknown>(
+        page.guests?.[1]?.points.map(({ kind, name, time, on }) => [kind, name, time, on]),
+      ).toEqual(listed.map(({ kind, name, timeMs, on }) => [kind, name, Math.floor(timeMs / 1000), on]));
+      const backups = await sim.run("pve2", (cluster) => readAllVersions(cluster, ["105"]));
+      const times = [...new Set(backups.points.map(({ timeMs }) => Math.floor(timeMs / 1000)))].sort();
+      expect(times.length).toBeGreaterThan(1);
+      expect(page.guests?.[5]?.points.map(({ time }) => time)).toEqual(times);
+      expect(backups.points.map(({ name }) => name)).toContainValues(
+        page.guests?.[5]?.points.map(({ name }) => name) ?? [],
       );
-      expect(page.guests?.[5]?.points).toMatchObject([{ kind: "backup", isElsewhere: true }]);
+      // LVM does not know what an inactive replica takes.
+      expect(page.pools.map(({ largest }) => largest[0]?.guest)).toEqual(["102", undefined]);
+      expect(page.badge).toContain("All 6 guests are protected");
+
+      const hung = await dashboardOn(sim, "pve2", "with a hung reader");
+      expect([page.ageMs < 60_000, hung.ageMs > 150_000]).toEqual([true, true]);
+      expect(hung.badge).toContain("No current data");
+      expect(JSON.stringify(hung.guests)).not.toContain("no replication job");
 
       expect(page.pools.map(({ node }) => node)).toEqual(["pve1", "pve2"]);
       for (const { node, totalBytes, freeBytes, parts, bytesPerDay } of page.pools) {
@@ -78,7 +92,7 @@ test(
       const status = await statusOn(sim, "pve2");
       expect(status.figures).toMatchObject({ guests: page.guests, pools: page.pools, outages: page.outages });
       expect(status.text).toMatch(
-        /^All 6 guests are protected.* Restore points: 3 days back.* Space on pve1.* If pve1 fails, run on pve2 .* quorate/,
+        /^All 6 guests are protected.* Restore points: 4 days back.* Space on pve1.* If pve1 fails, run on pve2 .* quorate/,
       );
       expect(status.text).not.toContain("nextcloud");
       expect(status.lines.filter(({ length }) => length > 80)).toEqual([]);
@@ -104,6 +118,14 @@ test(
       expect<unknown>(sim.node("pve2").running.size).toBe(starting);
       const moved = await dashboardOn(sim, "pve2");
       expect(moved.summary.protected).toBe(0);
+      expect(moved.view.guests?.map(({ lacks = [] }) => lacks.join())).toEqual([
+        "",
+        "usb0",
+        "",
+        "mp0",
+        "",
+        "",
+      ]);
       // What were replicas at the last sample are guests now.
       expect(moved.pools[0]?.parts.replicas).toBe(0);
 
@@ -113,6 +135,28 @@ test(
       expect(returned.guests?.[2]?.points.at(-1)).toMatchObject({ kind: "saved" });
       expect(returned.pools[1]?.parts.guests).toBeGreaterThan(200e9);
       expect(returned.pools[0]?.parts.saved).toBeGreaterThan(3e9);
+    }),
+  400_000,
+);
+
+test(
+  "deleted guests are listed with what is kept of them",
+  () =>
+    household(homeWith(GUESTS), async ({ sim, passDays }) => {
+      await passDays(1);
+      for (const id of ["104", "105"])
+        await runAdvice(sim, `pct stop ${id}; pct destroy ${id} --purge`, "pve1");
+      await passDays(1);
+      const { deletedGuests, backupStorages } = await dashboardOn(sim, "pve2");
+      expect(deletedGuests.map(({ guest, points }) => `${guest} ${points.at(-1)?.kind}`)).toEqual([
+        "104 deleted",
+        "105 backup",
+      ]);
+      expect(backupStorages).toEqual([]);
+      for (const { guest, points } of deletedGuests) {
+        const { exitCode } = await typeCommand(sim, "pve2", `restore ${guest} ${points.at(-1)?.name} --yes`);
+        expect([guest, exitCode]).toEqual([guest, 0]);
+      }
     }),
   400_000,
 );
@@ -138,7 +182,9 @@ test(
         const short = await dashboardOn(sim, "pve1");
         expect(short.pools[0]).toMatchObject({
           level: "danger",
-          trend: expect.stringMatching(/^grows by (3\.[5-9]|4(\.\d)?) GB a day, full in about 1\d days/),
+          trend: expect.stringMatching(
+            /^grows by (3\.[5-9]|4(\.\d)?) GB a day, full in about 1\d days, after [\d.]+ GB of restore points/,
+          ),
         });
         expect(headlineOf(short.view).headline).toBe(
           "4 of 6 guests are protected, and 1 problem needs attention",

@@ -13,7 +13,7 @@ test.each([
   const pool: PoolFigures = {
     ...{ node: "pve1", pool: "pve/data", totalBytes: 1e9, freeBytes: 100e6, level: "danger" },
     parts: { guests: 0, replicas: 0, points: 0, saved: 0, archives: 0, unmeasured: 0, ...parts },
-    ...{ measured: null, bytesPerDay: null, fullInDays: null, trend: "no trend yet", days: [] },
+    ...{ largest: [], measured: null, bytesPerDay: null, fullInDays: null, trend: "no trend yet", days: [] },
   };
   expect(spaceLines({ pools: [pool], poolsUnknownOn: [] })[1]).toBe(`  ${expected}`);
 });

@@ -75,11 +75,11 @@ export function household<T>(
 
 const PERIOD_MINUTES = 360;
 
-export async function dashboardOn(sim: Simulator, node: string) {
-  const { view: served, history, metrics } = await readDashboard(sim, node);
+export async function dashboardOn(sim: Simulator, node: string, hangs?: "with a hung reader") {
+  const { view: served, history, ...rest } = await readDashboard(sim, node, hangs);
   const view = clusterView.parse(served);
   if (!view.figures) throw new Error("the view has no figures");
-  return { ...view.figures, view, history: historyView.parse(history), metrics };
+  return { ...view.figures, view, history: historyView.parse(history), ...rest };
 }
 
 export function statusOn(sim: Simulator, node: string) {
