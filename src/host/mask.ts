@@ -23,7 +23,7 @@ export async function listMasked(reader: Reader): Promise<string[]> {
   const names = (await Promise.all(DIRECTORIES.map((directory) => reader.list(directory)))).flat();
   return maskedAmong(
     reader,
-    names.filter((name) => /^tailmox-[\w-]+\.(?:service|timer|path)$/.test(name)),
+    names.filter((name) => /^tailmox-[\w-]+\.(?:service|socket|timer|path)$/.test(name)),
   );
 }
 

@@ -53,6 +53,10 @@ const LOSSES: Readonly<Record<string, Loss>> = {
   network: { why: "No guest keeps its address when it moves to or from that node." },
   "network-boot": { why: "A guest whose move was interrupted may start on the wrong bridge after a boot." },
   monitor: { why: "That node serves no dashboard, and sends no alerts." },
+  actions: {
+    why: "The dashboard of that node cannot run commands, so a failover there needs SSH.",
+    restore: "tailmox config apply; systemctl start tailmox-actions.socket",
+  },
   "monitor-reader": {
     why: "The monitor gets no status from that node, for either the dashboard or the alerts.",
   },

@@ -74,7 +74,7 @@ describe("docs/reference/host-changes.md", async () => {
   const code = sources.join("\n").replace(/^\s*(?:\/?\*|\/\/|#).*$/gm, "");
 
   /** Names of units, files, snapshots and interfaces, up to a placeholder or the end of the stem. */
-  const NAME = /\btailmox(?:-[a-z]+)+(?:\.(?:service|timer|path|json))?/g;
+  const NAME = /\btailmox(?:-[a-z]+)+(?:\.(?:service|socket|timer|path|json))?/g;
   const PATH = /\/(?:etc|var|run|mnt)\/[\w./-]*tailmox(?:[\w./-]*\w)?/g;
   /** Release files, a flag, temporary files of the build and of `support`, and the testbed's default names. */
   const NOT_ON_HOSTS = ["tailmox-linux", "tailmox-only", "tailmox-page", "tailmox-support", "tailmox-test"];
@@ -94,7 +94,7 @@ describe("docs/reference/host-changes.md", async () => {
 
   test("the registry declares every unit that the code names", () => {
     const declared = [...PERMANENT_UNITS, ...TEMPORARY_UNITS].flatMap(({ names }) => names);
-    const units = matches(code, NAME).filter((name) => /\.(?:service|timer|path)$/.test(name));
+    const units = matches(code, NAME).filter((name) => /\.(?:service|socket|timer|path)$/.test(name));
     expect(units).toContain("tailmox-protect.service");
     expect(units.filter((unit) => !declared.includes(unit))).toEqual([]);
   });
