@@ -24,7 +24,10 @@ export function Space({ figures, now }: { figures: Figures; now: number }) {
             <p class="amount">
               <b>{size(freeBytes)}</b> <span class="quiet">free of {size(totalBytes)}</span>
             </p>
-            <small>They share the file system {mountPoint} with the node's own files.</small>
+            <small>
+              They share the {mountPoint === "/" ? "root file system" : `file system ${mountPoint}`} with the
+              node's own files.
+            </small>
           </div>
         ))}
         {poolsUnknownOn.map((node) => (

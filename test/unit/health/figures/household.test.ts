@@ -64,6 +64,10 @@ test(
       );
       // LVM does not know what an inactive replica takes.
       expect(page.pools.map(({ largest }) => largest[0]?.guest)).toEqual(["102", undefined]);
+      expect(page.backupStorages.map(({ node, mountPoint }) => node + mountPoint)).toEqual([
+        "pve1/",
+        "pve2/",
+      ]);
       expect(page.badge).toContain("All 6 guests are protected");
 
       const hung = await dashboardOn(sim, "pve2", "with a hung reader");
@@ -147,12 +151,11 @@ test(
       for (const id of ["104", "105"])
         await runAdvice(sim, `pct stop ${id}; pct destroy ${id} --purge`, "pve1");
       await passDays(1);
-      const { deletedGuests, backupStorages } = await dashboardOn(sim, "pve2");
+      const { deletedGuests } = await dashboardOn(sim, "pve2");
       expect(deletedGuests.map(({ guest, points }) => `${guest} ${points.at(-1)?.kind}`)).toEqual([
         "104 deleted",
         "105 backup",
       ]);
-      expect(backupStorages).toEqual([]);
       for (const { guest, points } of deletedGuests) {
         const { exitCode } = await typeCommand(sim, "pve2", `restore ${guest} ${points.at(-1)?.name} --yes`);
         expect([guest, exitCode]).toEqual([guest, 0]);
