@@ -193,6 +193,8 @@ export async function returnElsewhere(hosts: DefaultHosts): Promise<void> {
   await bootHost(lab.plan, lab.host("second"));
   await readdress(lab, "second", "192.168.178", 20);
   await untilWritable(lab, HOSTS, 3);
+  // Its start replaces root's authorized keys, and a login in that moment is refused.
+  await until(lab, "second", "systemctl -q is-active pveproxy");
 
   const volumes = () => sh(hosts, "second", "lvs -o name");
   const before = await volumes();
