@@ -76,6 +76,9 @@ const RECIPE = {
     `--setup-hook=cd "$1" && mkdir -p etc/initramfs-tools/conf.d usr/share/initramfs-tools/modules.d &&
       echo MODULES=list >etc/initramfs-tools/conf.d/lab &&
       printf '%s\\n' virtio_pci virtio_blk ext4 >usr/share/initramfs-tools/modules.d/lab`,
+    // Proxmox's LVM has this default. Without it, a power cut can leave a pool inactive (docs/dev/facts/lvm-thin.md#power-failures).
+    `--customize-hook=sed -i '/^global {/a thin_check_options = ["-q", "--clear-needs-check-flag"]' "$1/etc/lvm/lvm.conf" &&
+      chroot "$1" update-initramfs -u`,
   ],
   files: FILES,
 };

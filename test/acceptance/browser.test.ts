@@ -50,7 +50,7 @@ async function onPhone(hosts: DefaultHosts, use: (page: Page, url: string) => Pr
     viewport: { width: 390, height: 844 },
     ignoreHTTPSErrors: true,
   });
-  context.setDefaultTimeout(600_000);
+  context.setDefaultTimeout(400_000);
   try {
     await use(await context.newPage(), `https://${name}:8017/`);
   } catch (error) {
