@@ -125,6 +125,21 @@ describe("a command from the dashboard", async () => {
     expect([exitCode, rows.at(-1)]).toMatchObject([1, { style: "warning", text: "pve1 may be running" }]);
   });
 
+  test("is stopped only by a request that names its run", async () => {
+    await post(START);
+    const { id } = await until(({ question }) => question !== null);
+    await post({ kind: "stop", run: "an earlier one" });
+    await answer("yes");
+    await until(({ question }) => question?.text === "Continue?");
+    await post({ kind: "stop", run: id });
+    const { exitCode, question, rows } = await ended();
+    expect([exitCode === 0, question, rows.at(-1)?.style]).toEqual([false, null, "warning"]);
+  });
+
+  test("is not passed on if the request is too large", async () => {
+    expect((await post({ kind: "stop", run: "x".repeat(5_000) })).status).toBe(413);
+  });
+
   test("counts silence as No", async () => {
     const { after } = clock;
     using _ = spyOn(clock, "after").mockImplementation((ms, action) =>
