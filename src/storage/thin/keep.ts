@@ -114,7 +114,8 @@ async function netBytes(
   let bytes = sumOf(recent.filter(({ atMs }) => atMs <= point.timeMs));
   for (const { volume, lv } of version.disks) {
     const base = point.disks.find((one) => one.volume === volume)?.lv;
-    bytes += await unsharedBytes(source.node, lvOf(lv), base && lvOf(base));
+    // The pool's watch may have deleted the point by now. The sum then stands, which errs towards keeping a point.
+    bytes += await unsharedBytes(source.node, lvOf(lv), base && lvOf(base)).catch(() => Infinity);
   }
   return bytes;
 }

@@ -15,7 +15,7 @@ import type { WatchedWork } from "../../storage-tools/pipe.ts";
 import { paced, watchTransfer } from "../../storage-tools/pipe.ts";
 import { vmidIn } from "../../storage-tools/volume-names.ts";
 import { type Grant, withAdmission } from "../admission/admission.ts";
-import { disksIn } from "./basis.ts";
+import { basesFor, disksIn } from "./basis.ts";
 import { claimsFor, makeRoomBeside } from "./claims.ts";
 import { DAMAGED_TAG, identityOf, partialName, versionTags } from "./layout.ts";
 import {
@@ -31,6 +31,7 @@ import {
   lvOf,
   readStore,
   readVersionConfig,
+  type Store,
   type StoredDisk,
   type StoredLv,
   type StoredVersion,
@@ -76,7 +77,27 @@ export async function sendVersion(
   const copies = version.disks
     .filter(({ guid }) => !arrived.includes(guid))
     .map((disk) => copyOf(version, disk));
-  return sendCopies({ from, to, here, there }, copies, options, () => copyConfig(from, to, version));
+  const ends = { from, to, here, there };
+  try {
+    return await sendCopies(ends, copies, options, () => copyConfig(from, to, version));
+  } catch (error) {
+    // The watch over either pool may delete the restore point that a copy was to build on. Another base serves then.
+    const hasFailed = error instanceof UserError && error.code === "E_COPY_FAILED";
+    if (!hasFailed || !(await hasLostBase(ends, copies).catch(() => false))) throw error;
+    return sendVersion(from, to, version, options);
+  }
+}
+
+/** Whether a base of these copies has disappeared since it was listed, while the volumes to copy are still there. */
+async function hasLostBase({ from, to, here, there }: Ends, copies: readonly Copy[]): Promise<boolean> {
+  const [source, target] = await Promise.all([
+    readStore(from, here.onlyGuest),
+    readStore(to, there.onlyGuest),
+  ]);
+  const has = ({ lvs }: Store, name: string) => lvs.some((lv) => lvOf(lv).name === name);
+  const bases = copies.flatMap(({ lv }) => basesFor(lv, here, there)[0]?.base ?? []);
+  const isLost = bases.some(({ onSource, onTarget }) => !has(source, onSource) || !has(target, onTarget));
+  return isLost && copies.every(({ lv }) => source.volumes.has(lv.name));
 }
 
 /** Like `sendVersion`, for one disk, whose whole stream comes from a seed disk. */

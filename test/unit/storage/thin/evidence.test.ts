@@ -15,7 +15,7 @@ import { type Simulator, simulate } from "../../../sim/simulator.ts";
 import { createLv, renameLv, snapshotLv } from "../../../sim/thin-pools.ts";
 import { errorOf, expectOrder, records } from "../../failover/on-simulator.ts";
 import { set } from "../../restore/scheduled/on-simulator.ts";
-import { add, drop, it, listTask, namesOn, THIN, tag } from "./syncing.ts";
+import { add, drop, it, listTask, namesOn, THIN, tag, takePoint } from "./syncing.ts";
 
 type Case = [what: string, expected: boolean, change: (sim: Simulator) => unknown];
 const DISK = "pve/vm-100-disk-0";
@@ -171,4 +171,24 @@ test.each(["off", "keep-daily=2"])(
       });
       expect(namesOn(sim, "pve2", /_auto-/)).toHaveLength(points === "off" ? 0 : 1);
     }),
+);
+
+test.each([
+  ["stays", false, () => undefined],
+  ["is deleted meanwhile", true, (sim: Simulator) => drop(sim, "pve1", /_auto-/)],
+])("that a large sum of changes keeps a point if an equal restore point %s is %p", (_, expected, change) =>
+  simulate(THIN, async (sim) => {
+    await addOne(sim);
+    await set(sim, RESTORE_POINTS, "keep-daily=2");
+    await sim.runJob("100-thin0");
+    await takePoint(sim, "1200");
+    const judgement = await sim.run("pve1", async (cluster) => {
+      const pair = await pairOf(cluster);
+      const version = pair.source.versions.find(({ kind }) => kind === "sync");
+      const recent = [{ atMs: version?.timeMs ?? 0, bytes: 0 }];
+      change(sim);
+      return version && judgeSync(pair, version, 500e9, { sampledMs: 0, recent, daily: [0] }, false);
+    });
+    expect(judgement?.before.kept !== undefined).toBe(expected);
+  }),
 );

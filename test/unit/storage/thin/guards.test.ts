@@ -82,6 +82,27 @@ test.each<Change>([
     });
 });
 
+test.each([
+  ["the source", "pve1", /^pve1: volumes\.pl unshared \S+_sync-\S+ \S+_auto-/],
+  ["the target", "pve2", /^pve2: lvm\.pl lvcreate .*tmxpart_\S+_sync-/],
+])(
+  "a sync takes another base if the watch of %s deletes the restore point that it has chosen",
+  (_, node, command) =>
+    simulate(THIN, async (sim) => {
+      await add(sim, { running: false });
+      await takePoint(sim, "1300");
+      await sim.runJob(JOB);
+      await owner(sim, "qm start 100");
+      sim.write("100");
+      before(sim, command, () => drop(sim, node, /_auto-/));
+      transfers(sim);
+      await sim.runJob(JOB);
+      expect(sim.logged(command)).not.toEqual([]);
+      expect(new Set(transfers(sim))).toEqual(new Set(["tmx"]));
+      expectCurrent(sim);
+    }),
+);
+
 it("the old sync stays if the new one is gone before the end of the run", async (sim) => {
   await add(sim);
   const old = liveData(sim);
