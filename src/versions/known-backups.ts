@@ -11,7 +11,7 @@ import { roomOf } from "../pve/guests/backup-target.ts";
 import { type Backup, holdsBackups, type NodeBackups } from "../pve/guests/backups.ts";
 import { type GuestConfig, volumeRole } from "../pve/guests/config.ts";
 import type { GuestSetup } from "../pve/guests/guest.ts";
-import { isSameGuest } from "../pve/guests/identity.ts";
+import { haveSameMarks, isSameGuest } from "../pve/guests/identity.ts";
 import { isAvailableOn, isShared, storageOf } from "../pve/guests/storage.ts";
 import { COPIES_STORAGE } from "../state/records/backup-copies.ts";
 import type { BackupListing, ListedArchive } from "../state/records/backup-listings.ts";
@@ -51,13 +51,12 @@ export async function readListing(
   );
   const withEarlier = (archive: ListedArchive): ListedArchive => {
     const same = inOrder(byPlace.get(`${archive.guest} ${storageOf(storages, archive.volid)?.id}`) ?? []);
-    const earlier = same.slice(
-      0,
-      Math.max(
-        0,
-        same.findIndex(({ volid }) => volid === archive.volid),
-      ),
-    );
+    const index = same.findIndex(({ volid }) => volid === archive.volid);
+    const marks = same[index]?.label?.marks;
+    // A deleted guest may have had the same VMID.
+    const earlier = same
+      .slice(0, Math.max(0, index))
+      .filter(({ label }) => !marks || !label || haveSameMarks(marks, label.marks));
     const earlierMs = earlier.map(({ timeMs }) => timeMs).toSpliced(1, earlier.length - MOST_EARLIER);
     return earlierMs.length > 0 ? { ...archive, earlierMs } : archive;
   };

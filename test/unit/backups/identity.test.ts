@@ -117,6 +117,19 @@ test.each([
   }),
 );
 
+test("the dashboard does not list a deleted guest's archive among the points of its successor", () =>
+  simulate(PAIR, async (sim) => {
+    await firstNight(sim);
+    reuseVmid(sim);
+    await sim.applySettings();
+    await nights(sim, 2);
+    const all = await pointsOf(sim);
+    const own = all.flatMap(({ isOfDeleted, timeMs }) => (isOfDeleted ? [] : Math.floor(timeMs / 1000)));
+    expect(own.length).toBeLessThan(all.length);
+    const shown = (await dashboardOn(sim, "pve2")).guests?.[0];
+    expect(new Set(shown?.points.map(({ time }) => time))).toEqual(new Set(own));
+  }));
+
 test.each([
   ["has a label", () => undefined],
   ["is from 8f9cf9ed", removeLabels],
