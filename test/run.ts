@@ -11,7 +11,7 @@ import { FOR_TESTS } from "../lab/setup/debian-packages.ts";
 import { ensureSetup } from "../lab/setup/setup.ts";
 import { Verdict } from "../scripts/stored-results.ts";
 import { messageOf } from "../src/errors.ts";
-import { staysInMemory } from "./in-memory.ts";
+import { staysInMemory, usesSimulator } from "./in-memory.ts";
 import { isInQuickCheck } from "./quick-check.ts";
 import { type Counts, type Outcome, openResults, type Part } from "./results.ts";
 import {
@@ -52,6 +52,11 @@ const DEFAULT_RESULTS = join(cacheDir, "test-results.json");
 const NARROWING = [SLICE_VARIABLE, SHORT_VARIABLE, STEPS_VARIABLE, "TAILMOX_FROM_CHANGE", "TAILMOX_NO_LAB"];
 
 const QUICK_LIMIT = "--timeout=300000";
+/**
+ * A test on the simulator only computes, and the simulator itself fails one that keeps waiting. Its real time depends on
+ * the machine and its load, so this limit only ends an endless loop.
+ */
+const SIMULATED_LIMIT = "--timeout=3600000";
 const LAB_LIMIT = "--timeout=7200000";
 
 /** What of a failure is said again at the end. */
@@ -151,24 +156,24 @@ process.exitCode = incomplete || total.failed > 0 || (total.skipped > 0 && flags
 
 /**
  * Tests that stay in memory leave nothing behind, so they share their workers' modules. That halves their CPU time, which
- * is otherwise spent on loading and compiling the same code for each file. Of the others, most wait for something, so
- * three times as many run at once as there are cores.
+ * is otherwise spent on loading and compiling the same code for each file. Of those without the simulator, most of the
+ * others wait for something, so three times as many run at once as there are cores.
  */
 async function testQuick({ name, files }: Part): Promise<Counts> {
-  // The random histories take minutes, and come late in the alphabet. They start at once among the fewer other files.
-  const shared = files.filter(
-    (file) => file.startsWith("test/unit/") && !file.includes("/histories.") && staysInMemory(file),
-  );
-  const groups = [
-    { paths: shared, more: [`--parallel=${availableParallelism()}`, "--no-isolate"] },
-    {
-      paths: files.filter((file) => !shared.includes(file)),
-      more: [`--parallel=${3 * availableParallelism()}`],
-    },
-  ].filter(({ paths }) => paths.length > 0);
-  const all = await Promise.all(
-    groups.map(({ paths, more }) => testAll(name, paths, [QUICK_LIMIT, ...more])),
-  );
+  const cores = availableParallelism();
+  const options = {
+    // The random histories take longest, and come late in the alphabet. On their own, they start at once.
+    histories: [SIMULATED_LIMIT, `--parallel=${cores}`, "--no-isolate"],
+    shared: [SIMULATED_LIMIT, `--parallel=${cores}`, "--no-isolate"],
+    simulated: [SIMULATED_LIMIT, `--parallel=${cores}`],
+    waiting: [QUICK_LIMIT, `--parallel=${3 * cores}`],
+  };
+  const groups = Map.groupBy(files, (file): keyof typeof options => {
+    if (file.startsWith("test/unit/sim/histories.")) return "histories";
+    if (file.startsWith("test/unit/") && staysInMemory(file)) return "shared";
+    return usesSimulator(file) ? "simulated" : "waiting";
+  });
+  const all = await Promise.all([...groups].map(([group, paths]) => testAll(name, paths, options[group])));
   const sum = (key: keyof Counts) => all.reduce((total, counts) => total + counts[key], 0);
   return { passed: sum("passed"), failed: sum("failed"), skipped: sum("skipped") };
 }
@@ -248,7 +253,7 @@ async function testAll(
     },
     all: true,
     reject: false,
-    timeout: flags.all || flags.sample || named.length > 0 ? 150 * 60_000 : 40 * 60_000,
+    timeout: flags.all || flags.sample || named.length > 0 ? 150 * 60_000 : 70 * 60_000,
   });
   let sinceVerdict: string[] = [];
   const tests: Record<string, z.infer<typeof Verdict>> = {};

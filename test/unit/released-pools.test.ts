@@ -13,8 +13,6 @@ import { lvOn } from "../sim/thin-pools.ts";
 import { fakeHost } from "./fake-host.ts";
 import { expectCurrent, liveData, namesOn, transfers } from "./storage/thin/syncing.ts";
 
-const TIMEOUT_MS = 120_000;
-
 /** The writes in the saved volumes of a node whose names match. */
 function dataIn({ nodes }: Moment, node: string, pattern: RegExp) {
   const found = nodes.find(({ name }) => name === node)?.lvs.filter(({ path }) => pattern.test(path)) ?? [];
@@ -36,11 +34,8 @@ describe.each(WITH_STORIES)("on the pools of %s", (commit) => {
 
   // A failed sync is repeated after the boot, and its version gets a random name.
   for (const { scene, story, moment, listed } of scenes.filter((one) => one.scene !== "failed sync"))
-    test(
-      `the commands list the same points, replicas and saved data as that release: ${scene}, on ${story.layout.storage}`,
-      async () => expect(await readMoment(story, moment)).toMatchObject(Object(factsIn(listed))),
-      TIMEOUT_MS,
-    );
+    test(`the commands list the same points, replicas and saved data as that release: ${scene}, on ${story.layout.storage}`, async () =>
+      expect(await readMoment(story, moment)).toMatchObject(Object(factsIn(listed))));
 
   function after(
     scene: string,
@@ -55,7 +50,7 @@ describe.each(WITH_STORIES)("on the pools of %s", (commit) => {
         await body(sim, found.moment);
       });
     };
-    test(title, play, TIMEOUT_MS);
+    test(title, play);
   }
 
   after("replicated", "a failover starts the guest from the replica", async (sim, moment) => {

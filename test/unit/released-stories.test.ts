@@ -12,7 +12,6 @@ import { type Notes, play } from "../released/play.ts";
 import { LAST_RELEASE, readRecording, storiesOf, WITH_STORIES } from "../released/recordings.ts";
 import { STORIES } from "../released/stories.ts";
 
-const TIMEOUT_MS = 600_000;
 const played = new Map<string, Promise<Notes>>();
 
 function playOnce(name: string): Promise<Notes> {
@@ -35,7 +34,7 @@ function overall(commit: string, title: string, check: Check): void {
       present,
     );
   };
-  test(title, compare, TIMEOUT_MS);
+  test(title, compare);
 }
 
 describe.each([LAST_RELEASE])("compared with the output of %s", (commit) => {
@@ -53,7 +52,6 @@ describe.each([LAST_RELEASE])("compared with the output of %s", (commit) => {
       });
       expect(broken).toEqual([]);
     },
-    TIMEOUT_MS,
   );
 
   overall(commit, "the entries of lists keep their fields", (recorded, present) => {

@@ -9,8 +9,6 @@ import { zfsMomentsOf } from "../released/recordings.ts";
 import { disksOn } from "../sim/programs/guests.ts";
 import { type Simulator, simulate } from "../sim/simulator.ts";
 
-const TIMEOUT_MS = 120_000;
-
 /** The writes in the saved volumes whose names match, on one node or on both. */
 function dataIn({ nodes }: Moment, node: string | undefined, pattern: RegExp) {
   const datasets = nodes.flatMap(({ name, datasets = [] }) => (name === (node ?? name) ? datasets : []));
@@ -55,7 +53,7 @@ describe.each(["890053c", "e4c9c5b4", "4a6c74f8", "8f9cf9ed"])("on the ZFS pools
         await loadMoment(sim, moment);
         await body(sim, moment);
       });
-    test(title, play, TIMEOUT_MS);
+    test(title, play);
   }
 
   after("replicated", "a failover starts the guest from the replica", async (sim, moment) => {

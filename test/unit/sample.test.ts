@@ -1,8 +1,9 @@
 import { expect, test } from "bun:test";
 import { readFile } from "node:fs/promises";
 import { join } from "node:path";
+import { Glob } from "bun";
 import { projectDir } from "../../lab/paths.ts";
-import { staysInMemory } from "../in-memory.ts";
+import { staysInMemory, usesSimulator } from "../in-memory.ts";
 import { isInQuickCheck, MAIN_PATHS, SLOW } from "../quick-check.ts";
 import { IN_LAB, isInGate, type Run, SAMPLE_MINUTES, sampleOf, scheduleOf, testFiles } from "../sample.ts";
 import { inSlice, shortened } from "../slice.ts";
@@ -94,6 +95,17 @@ test("a unit test shares its worker only if neither it nor its helpers leave mem
   expect(staysInMemory("test/unit/links/tune/tune.test.ts")).toBe(true);
   expect(staysInMemory("test/unit/host/stuck.test.ts")).toBe(false);
   expect(staysInMemory("test/unit/scripts/failover.test.ts")).toBe(false);
+});
+
+test("no test on the simulator has a time limit of its own, which a busy machine would exceed", async () => {
+  const statement = /^( *)test\b(?:.*;$|[\s\S]*?^\1\S.*;$)/gm;
+  const endsWithLimit = /,\s+[\dA-Z_]+,?\s*\);$/;
+  const limited: string[] = [];
+  for await (const file of new Glob("test/unit/**/*.ts").scan(projectDir)) {
+    const tests = (await read(file)).match(statement) ?? [];
+    if (tests.some((one) => endsWithLimit.test(one)) && usesSimulator(file)) limited.push(file);
+  }
+  expect(limited).toEqual([]);
 });
 
 test.each(["0/3", "4/3", "2", "1/0", "a/b"])("the slice %j is an error rather than an empty run", (slice) => {

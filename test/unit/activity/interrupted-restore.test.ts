@@ -55,7 +55,7 @@ test("a failover gives back what the restore has paused, wherever that was kille
     await sim.wait(180_000);
     expect(disabledJobs(sim)).toEqual([]);
   });
-}, 240_000);
+});
 
 it("a job that the owner has disabled since the plan stays disabled", async (sim) => {
   await addHistory(sim, { replicas: ["pve2", "pve3"] });

@@ -114,24 +114,20 @@ test("wherever the service is killed, pve2 has a complete archive, and the copy 
     expect(rsyncTraffic.get(sim)).toBeLessThanOrEqual(1.25 * GIB);
   });
   expect(kills).toBeGreaterThan(10);
-}, 300_000);
+});
 
-test(
-  "any command of the copy may fail",
-  () =>
-    failEachCommand(
-      PAIR,
-      async (sim, disturbed) => {
-        const [, second] = await secondNight(sim);
-        await disturbed(() => sim.run("pve1", copyBackups, { isService: true }));
-        expect(lastWritesOn(sim, "pve2")).not.toBeEmpty();
-        await copyNow(sim);
-        expectCopied(sim, second);
-      },
-      { always: /list-archives|pvesm free|receive-archive|change-pve/ },
-    ),
-  900_000,
-);
+test("any command of the copy may fail", () =>
+  failEachCommand(
+    PAIR,
+    async (sim, disturbed) => {
+      const [, second] = await secondNight(sim);
+      await disturbed(() => sim.run("pve1", copyBackups, { isService: true }));
+      expect(lastWritesOn(sim, "pve2")).not.toBeEmpty();
+      await copyNow(sim);
+      expectCopied(sim, second);
+    },
+    { always: /list-archives|pvesm free|receive-archive|change-pve/ },
+  ));
 
 test.each(["pve1", "pve2"])(
   "a power cut of %s in the middle keeps the previous copy and the progress",
@@ -351,21 +347,17 @@ test("without traffic shaping a copy takes half of the link, and it stops when t
     ]);
   }));
 
-test(
-  "a long first copy lets a smaller archive pass, and then goes on",
-  () =>
-    simulate(PAIR, async (sim) => {
-      await slowFirstCopy(sim, { 100: container("100", 6), 101: container("101", 0.05) }, 10);
-      await sim.wait(5 * 60_000);
-      const newer = sim.write("101");
-      await backUpNow(sim);
-      while (lastWritesOn(sim, "pve2", "101").at(-1) !== newer[0]) await sim.wait(10_000);
-      expect(copiesOn(sim, "pve2", "100")).toEqual([]);
-      await sim.wait(30_000);
-      expect(isActive(sim.node("pve1"), COPIES_UNIT)).toBe(true);
-    }),
-  300_000,
-);
+test("a long first copy lets a smaller archive pass, and then goes on", () =>
+  simulate(PAIR, async (sim) => {
+    await slowFirstCopy(sim, { 100: container("100", 6), 101: container("101", 0.05) }, 10);
+    await sim.wait(5 * 60_000);
+    const newer = sim.write("101");
+    await backUpNow(sim);
+    while (lastWritesOn(sim, "pve2", "101").at(-1) !== newer[0]) await sim.wait(10_000);
+    expect(copiesOn(sim, "pve2", "100")).toEqual([]);
+    await sim.wait(30_000);
+    expect(isActive(sim.node("pve1"), COPIES_UNIT)).toBe(true);
+  }));
 
 test("a replica's sync goes before a backup, however large it is, and a backup before restore points", () => {
   const link = { limitMbit: 20, proxmoxMbit: 0, linkMbit: undefined };

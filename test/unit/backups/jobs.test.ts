@@ -333,7 +333,7 @@ test("the stage ends well wherever it is killed", async () => {
     for (const id of ["100", "101"]) expect(copiesOn(sim, "pve2", id)).not.toEqual([]);
   });
   expect(kills).toBeGreaterThan(5);
-}, 300_000);
+});
 
 async function withCopies(sim: Simulator): Promise<void> {
   addKeysAndNames(sim);

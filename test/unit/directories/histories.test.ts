@@ -6,8 +6,4 @@ import { seedsFrom } from "../../sim/histories/search.ts";
 
 const [first = 1, last = first] = (process.env.TAILMOX_DIRECTORIES ?? "1-4").split("-").map(Number);
 
-test.each(seedsFrom(first, last))(
-  "random history %d loses no file",
-  (seed) => playDirectories(seed),
-  300_000,
-);
+test.each(seedsFrom(first, last))("random history %d loses no file", (seed) => playDirectories(seed));

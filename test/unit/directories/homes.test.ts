@@ -104,5 +104,4 @@ test.each(HOME_NAMES)(
     };
     return afterSetup(readHome(name), play, undefined, false, fillDirectories);
   },
-  300_000,
 );

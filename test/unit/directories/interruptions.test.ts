@@ -69,7 +69,6 @@ test.each(CASES)(
       for (const { files } of owner.versions()) expect(states).toContainEqual(files);
       expect([owner.mirrored(), owner.record()?.obstacle]).toEqual([owner.files(), undefined]);
     }),
-  1_800_000,
 );
 
 test.each(CASES)(
@@ -110,5 +109,4 @@ test.each(CASES)(
       expect(screens).toMatch(/set aside in/);
       expect(owner.placeOf("100").path).toBe(PHOTOS);
     }),
-  1_800_000,
 );

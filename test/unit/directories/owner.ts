@@ -29,7 +29,7 @@ export const layoutOf = (storage: Storage) =>
   ({ nodes: 2, qdevice: true, storage, namedSites: { home: ["pve1"], parents: ["pve2"] } }) as const;
 
 export function onThin(title: string, story: (owner: Owner) => Promise<void>): void {
-  test(title, () => simulate(layoutOf("thin"), (sim) => story(new Owner(sim))), 300_000);
+  test(title, () => simulate(layoutOf("thin"), (sim) => story(new Owner(sim))));
 }
 
 /** pve3 is at a site of its own. */
@@ -38,12 +38,12 @@ export function onThreeSites(title: string, story: (owner: Owner) => Promise<voi
     storage: "thin",
     namedSites: { home: ["pve1"], parents: ["pve2"], office: ["pve3"] },
   } as const;
-  test(title, () => simulate(layout, (sim) => story(new Owner(sim))), 300_000);
+  test(title, () => simulate(layout, (sim) => story(new Owner(sim))));
 }
 
 export function onBoth(title: string, story: (owner: Owner) => Promise<void>): void {
   for (const storage of ["thin", "zfs"] as const)
-    test(`${storage}: ${title}`, () => simulate(layoutOf(storage), (sim) => story(new Owner(sim))), 300_000);
+    test(`${storage}: ${title}`, () => simulate(layoutOf(storage), (sim) => story(new Owner(sim))));
 }
 
 export function manyFiles(count: number, content = "scan"): Files {

@@ -351,7 +351,6 @@ describe("a guest that HA cannot start", () => {
       });
       expect(kills).toBeGreaterThan(10);
     },
-    300_000,
   );
 
   test("is reported instead of being promised to HA, and its data is protected all the same", () =>
@@ -456,4 +455,4 @@ test("on two nodes without quorum, a second run finishes the adjustments after a
     );
   });
   expect(kills).toBeGreaterThan(10);
-}, 300_000);
+});

@@ -317,5 +317,4 @@ test.each([
     });
     expect(kills).toBeGreaterThan(10);
   },
-  300_000,
 );

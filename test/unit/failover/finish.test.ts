@@ -28,29 +28,25 @@ describe("a failover that was killed at any change after it was recorded", () =>
   test.each([
     ["while the failed node stays away", false],
     ["after a power failure of the node that ran it", true],
-  ])(
-    "is finished %s",
-    async (_, losesPower) => {
-      let finished = 0;
-      await killAtEachChange({}, async (sim, interrupted) => {
-        await failPve1(sim, { ha: true, config: "usb0: host=1234:5678\n" });
-        await interrupted("pve2", failover());
-        if (losesPower) await sim.crash("pve2").then(() => sim.boot("pve2"));
-        if (records(sim).length === 0) return expect(disabledJobs(sim)).toEqual([]);
-        await sim.wait(losesPower ? 120_000 : 70_000);
-        expect([sim.runningOn("100"), disabledJobs(sim), records(sim)]).toMatchObject([
-          ["pve2"],
-          ["100-0"],
-          [{ mustStart: false }],
-        ]);
-        expect(configOf(sim).text).not.toContain("usb0");
-        expect(sim.node("pve2").read(HA_RESOURCES)).toContain("state started");
-        finished += 1;
-      });
-      expect(finished).toBeGreaterThan(isShortRun() ? 0 : 10);
-    },
-    300_000,
-  );
+  ])("is finished %s", async (_, losesPower) => {
+    let finished = 0;
+    await killAtEachChange({}, async (sim, interrupted) => {
+      await failPve1(sim, { ha: true, config: "usb0: host=1234:5678\n" });
+      await interrupted("pve2", failover());
+      if (losesPower) await sim.crash("pve2").then(() => sim.boot("pve2"));
+      if (records(sim).length === 0) return expect(disabledJobs(sim)).toEqual([]);
+      await sim.wait(losesPower ? 120_000 : 70_000);
+      expect([sim.runningOn("100"), disabledJobs(sim), records(sim)]).toMatchObject([
+        ["pve2"],
+        ["100-0"],
+        [{ mustStart: false }],
+      ]);
+      expect(configOf(sim).text).not.toContain("usb0");
+      expect(sim.node("pve2").read(HA_RESOURCES)).toContain("state started");
+      finished += 1;
+    });
+    expect(finished).toBeGreaterThan(isShortRun() ? 0 : 10);
+  });
 
   test("leaves the guest running once if the failed node returns, and loses no write", async () => {
     const homes = new Set<string>();
@@ -63,7 +59,7 @@ describe("a failover that was killed at any change after it was recorded", () =>
       expect([sim.whereIs(write).length > 0, disabledJobs(sim)]).toEqual([true, []]);
     });
     if (!isShortRun()) expect([...homes]).toEqual(["pve1", "pve2"]);
-  }, 300_000);
+  });
 });
 
 describe("the service", () => {

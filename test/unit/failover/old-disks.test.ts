@@ -46,7 +46,7 @@ async function reconnect(sim: Simulator): Promise<void> {
 }
 
 function it(title: string, body: (sim: Simulator) => Promise<void>): void {
-  test(title, () => simulate({}, (sim) => restored(sim).then(() => body(sim))), 30_000);
+  test(title, () => simulate({}, (sim) => restored(sim).then(() => body(sim))));
 }
 
 const remove =

@@ -10,7 +10,7 @@ export const JOB = "100-thin0";
 export const DISKS = ["vm-100-disk-0", "vm-100-disk-1"];
 
 export function it(title: string, body: (sim: Simulator) => Promise<void>, layout = THIN): void {
-  test(title, () => simulate(layout, body), 120_000);
+  test(title, () => simulate(layout, body));
 }
 
 /** Guest 100 has two disks on pve1, and writes to both before and after its last sync to pve2. */

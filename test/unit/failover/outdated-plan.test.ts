@@ -17,7 +17,7 @@ function it(title: string, body: (sim: Simulator) => Promise<void>): void {
     sim.log.length = 0;
     await body(sim);
   };
-  test(title, () => simulate({}, story), 120_000);
+  test(title, () => simulate({}, story));
 }
 
 const running = (sim: Simulator) => ["100", "101", "102"].filter((id) => sim.runningOn(id).length > 0);

@@ -10,11 +10,7 @@ const DISK = `${POOL}/vm-100-disk-0`;
 const SAVED = [expect.stringMatching(/^pve2:kept-100-/)];
 
 function it(title: string, body: (sim: Simulator) => Promise<void>): void {
-  test(
-    title,
-    () => simulate({}, (sim) => sim.addGuest("100", { replicas: ["pve2"] }).then(() => body(sim))),
-    30_000,
-  );
+  test(title, () => simulate({}, (sim) => sim.addGuest("100", { replicas: ["pve2"] }).then(() => body(sim))));
 }
 
 async function thereAndBack(sim: Simulator): Promise<void> {

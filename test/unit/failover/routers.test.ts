@@ -18,7 +18,7 @@ import { failHome, SITES } from "./two-sites.ts";
 import { CONFIG, expectReturned, LAYOUT, meet, recordNeed, runTwice, withRouter } from "./with-router.ts";
 
 function it(title: string, body: (sim: Simulator) => Promise<void>, layout = LAYOUT): void {
-  test(title, () => simulate(layout, body), 60_000);
+  test(title, () => simulate(layout, body));
 }
 
 const AWAY = CONFIG.replace("pve1", "pve2");

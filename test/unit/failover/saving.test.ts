@@ -195,7 +195,6 @@ describe("the failover service", () => {
       });
       expect(kills).toBeGreaterThan(10);
     },
-    300_000,
   );
 });
 

@@ -192,5 +192,4 @@ test.each(["the command", "the service"])(
     );
     expect(kills).toBeGreaterThan(2);
   },
-  300_000,
 );

@@ -49,29 +49,25 @@ async function atEachChange(play: (sim: Simulator, count: number) => Promise<boo
 }
 
 describe("when a node with LVM-thin returns", () => {
-  test(
-    "its disks and snapshots are saved in spite of a power failure, and the next sync is incremental",
-    () =>
-      atEachChange(async (sim, count) => {
-        const { unsynced } = await addWritten(sim);
-        await on(sim, "pve1", "qm snapshot 100 before");
-        await failOver(sim);
-        expect(configOf(sim).text).not.toContain("before");
-        expect(said(sim)).toContain("its snapshots stay on pve1 until the failback: before");
-        expect(said(sim)).not.toContain("will be removed");
-        const wasCut = cutPowerAt(sim, "pve1", count <= 6 ? count : Number.POSITIVE_INFINITY);
-        await bootAndSave(sim);
-        if (wasCut()) await bootAndSave(sim).then(() => sim.wait(60_000));
-        expectSaved(sim, unsynced);
-        expectSnapshotSaved(sim);
-        const [later] = sim.write("100");
-        await sim.runJob(JOB);
-        expect(sim.whereIs(later).join()).toContain("pve1:tmx_");
-        expect(sim.logged(/^pve2: volumes.pl send .* (?:empty|unknown)$/)).toEqual([]);
-        return wasCut();
-      }),
-    300_000,
-  );
+  test("its disks and snapshots are saved in spite of a power failure, and the next sync is incremental", () =>
+    atEachChange(async (sim, count) => {
+      const { unsynced } = await addWritten(sim);
+      await on(sim, "pve1", "qm snapshot 100 before");
+      await failOver(sim);
+      expect(configOf(sim).text).not.toContain("before");
+      expect(said(sim)).toContain("its snapshots stay on pve1 until the failback: before");
+      expect(said(sim)).not.toContain("will be removed");
+      const wasCut = cutPowerAt(sim, "pve1", count <= 6 ? count : Number.POSITIVE_INFINITY);
+      await bootAndSave(sim);
+      if (wasCut()) await bootAndSave(sim).then(() => sim.wait(60_000));
+      expectSaved(sim, unsynced);
+      expectSnapshotSaved(sim);
+      const [later] = sim.write("100");
+      await sim.runJob(JOB);
+      expect(sim.whereIs(later).join()).toContain("pve1:tmx_");
+      expect(sim.logged(/^pve2: volumes.pl send .* (?:empty|unknown)$/)).toEqual([]);
+      return wasCut();
+    }));
 
   for (const hasSnapshot of [false, true])
     it(`unchanged disks are ${hasSnapshot ? "kept for their snapshots" : "deleted"}`, async (sim) => {
@@ -174,29 +170,25 @@ describe("when a node with LVM-thin returns", () => {
 });
 
 describe("the replica on LVM-thin", () => {
-  test(
-    "of a deleted guest is saved in spite of a power failure, and the snapshots on its node go",
-    () =>
-      atEachChange(async (sim, count) => {
-        const { synced } = await addWritten(sim, { config: OLD });
-        const { text } = configOf(sim);
-        const wasCut = cutPowerAt(sim, "pve2", count);
-        await destroy(sim);
-        await sim.wait(150_000);
-        if (wasCut()) await bootAndSave(sim, "pve2");
-        expect(synced.map((write) => sim.whereIs(write).join())).toEqual(
-          DISKS.map((lv) => expect.stringMatching(new RegExp(`^pve2:kept-[\\d-]+${lv}$`))),
-        );
-        expect(records(sim)).toMatchObject([{ reason: "deleted", kept: [{}, {}] }]);
-        expect([Object.values(savedConfigs(sim)), formerFiles(sim), lvsOn(sim.node("pve1"))]).toEqual([
-          [text],
-          [],
-          [],
-        ]);
-        return wasCut();
-      }),
-    300_000,
-  );
+  test("of a deleted guest is saved in spite of a power failure, and the snapshots on its node go", () =>
+    atEachChange(async (sim, count) => {
+      const { synced } = await addWritten(sim, { config: OLD });
+      const { text } = configOf(sim);
+      const wasCut = cutPowerAt(sim, "pve2", count);
+      await destroy(sim);
+      await sim.wait(150_000);
+      if (wasCut()) await bootAndSave(sim, "pve2");
+      expect(synced.map((write) => sim.whereIs(write).join())).toEqual(
+        DISKS.map((lv) => expect.stringMatching(new RegExp(`^pve2:kept-[\\d-]+${lv}$`))),
+      );
+      expect(records(sim)).toMatchObject([{ reason: "deleted", kept: [{}, {}] }]);
+      expect([Object.values(savedConfigs(sim)), formerFiles(sim), lvsOn(sim.node("pve1"))]).toEqual([
+        [text],
+        [],
+        [],
+      ]);
+      return wasCut();
+    }));
 
   it("is saved once after a backup was restored over its guest, and replication continues", async (sim) => {
     const vault = addBackupStorage(sim);

@@ -66,7 +66,7 @@ describe("a failover on LVM-thin", () => {
       expect(disksOn(sim, "pve2")).toEqual(["kept-vm-100-disk-1", ...DISKS]);
       expectWholeDisk(records(sim).flatMap(({ kept }) => kept));
     });
-  }, 300_000);
+  });
 
   it("matches a configuration that is newer than the version", async (sim) => {
     createLv(sim.node("pve1"), "pve/vm-100-cloudinit");

@@ -6,7 +6,7 @@ import { disabledJobs, failover } from "./on-simulator.ts";
 export const SITES: Layout = { namedSites: { home: ["pve1", "pve2"], parents: ["pve3"] } };
 
 export function it(title: string, body: (sim: Simulator) => Promise<void>, layout = SITES): void {
-  test(title, () => simulate(layout, body), 60_000);
+  test(title, () => simulate(layout, body));
 }
 
 export const failHome = (options: Partial<FailoverOptions> = {}) =>

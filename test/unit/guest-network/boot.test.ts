@@ -26,7 +26,7 @@ for (const [way, limitMbit] of [
         await reboot(sim, owner);
         await (owner === "pve1" ? expectAtHome : expectOffsite)(sim, original);
       });
-    }, 600_000);
+    });
 
 scenario(
   "a guest that a power failure has left locked is isolated before the user starts it",

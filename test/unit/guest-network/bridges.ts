@@ -79,7 +79,7 @@ export function scenario(title: string, card: string, body: (sim: Simulator) => 
     setCard(sim, card);
     await body(sim);
   };
-  test(title, () => simulate({ sites: [["pve1"], ["pve2", "pve3"]] }, run), 60_000);
+  test(title, () => simulate({ sites: [["pve1"], ["pve2", "pve3"]] }, run));
 }
 
 /** Runs `tailmox network enable`, and returns what it printed. */

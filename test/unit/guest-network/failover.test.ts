@@ -71,7 +71,7 @@ for (const [what, spec] of [
       await expectOffsite(sim, original);
     });
     expect(kills).toBeGreaterThan(8);
-  }, 600_000);
+  });
 }
 
 scenario("the gateway is prepared before the guest is reassigned", {}, async (sim) => {

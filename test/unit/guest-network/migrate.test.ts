@@ -71,7 +71,7 @@ for (const [way, spec, request] of WAYS) {
         await (isHomeward ? expectAtHome : expectOffsite)(sim, original);
       });
       expect(kills).toBeGreaterThan(5);
-    }, 600_000);
+    });
 }
 
 scenario(

@@ -37,7 +37,7 @@ export function scenario(
   body: (sim: Simulator, original: string) => Promise<void>,
   layout = SITES,
 ): void {
-  test(title, () => simulate(layout, async (sim) => body(sim, await prepareEnabled(sim, spec))), 60_000);
+  test(title, () => simulate(layout, async (sim) => body(sim, await prepareEnabled(sim, spec))));
 }
 
 /** `killAtEachChange` for a command on pve3. The guest must never be on the LAN of another site. */

@@ -20,8 +20,6 @@ import { refusalOf } from "./follow-advice.ts";
 
 /* Restore points keep a healthy pool near 85 %, which must refuse nothing that would fit without them. */
 
-const SLOW = 120_000;
-
 /** The guest's data takes 30 % of both pools, and its points fill them up. */
 function withHistory(storage: "thin" | "zfs", story: (sim: Simulator) => Promise<void>) {
   return livedInPair({ storage, guests: [42e9], syncMinutes: 720 }, async (sim) => {
@@ -33,7 +31,7 @@ function withHistory(storage: "thin" | "zfs", story: (sim: Simulator) => Promise
 
 for (const storage of ["thin", "zfs"] as const) {
   const it = (title: string, story: (sim: Simulator) => Promise<void>) =>
-    test(`${storage}: ${title}`, () => withHistory(storage, story), SLOW);
+    test(`${storage}: ${title}`, () => withHistory(storage, story));
 
   it("a test failover runs, and a new guest gets its replica unattended", async (sim) => {
     expect((await sim.run("pve2", rehearse()))?.guests).toMatchObject([{ guest: "100", ok: true }]);

@@ -18,7 +18,7 @@ const UID = "z".repeat(20);
 const META = `meta: ctime=5,rtime=7,uid=${UID}\n`;
 
 function it(title: string, body: (sim: Simulator) => Promise<void>, layout: Layout = {}): void {
-  test(title, () => simulate(layout, body), 120_000);
+  test(title, () => simulate(layout, body));
 }
 
 /** The nodes get these versions in their order. The last one applies to all further nodes. */

@@ -111,7 +111,7 @@ describe("a join", () => {
       prepareHosts(sim);
       await body(sim);
     };
-    test(title, () => simulate({ nodes: 2, standalone: 1 }, story), 60_000);
+    test(title, () => simulate({ nodes: 2, standalone: 1 }, story));
   }
 
   joining(

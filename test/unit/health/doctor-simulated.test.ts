@@ -65,5 +65,4 @@ test.each([
     });
     expect(kills).toBeGreaterThan(5);
   },
-  300_000,
 );

@@ -24,7 +24,7 @@ function exec(sim: Simulator, line: string) {
 
 describe.each(["thin", "zfs"] as const)("on %s", (storage) => {
   const it = (title: string, body: (sim: Simulator) => Promise<void>) =>
-    test(title, () => livedInPair({ storage, guests: [1e9] }, body), 120_000);
+    test(title, () => livedInPair({ storage, guests: [1e9] }, body));
 
   /** Makes a disk from that of guest 100, as the owner might by hand. */
   async function copyDisk(sim: Simulator, name: string): Promise<string> {

@@ -44,7 +44,7 @@ const replicationAdvice = (sim: Simulator, guest: string, target: string) =>
   );
 
 function scenario(title: string, body: (sim: Simulator) => Promise<void>): void {
-  test(title, () => simulate({}, (sim) => prepare(sim).then(() => body(sim))), 30_000);
+  test(title, () => simulate({}, (sim) => prepare(sim).then(() => body(sim))));
 }
 
 for (const [guest, target] of [

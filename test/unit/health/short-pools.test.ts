@@ -25,7 +25,6 @@ test.each(["thin", "zfs"] as const)(
         /^ guest 101.* has grown by 2\d GB within \d+ h.*, and by \d+ MB within 10 s guest 100[^,]* tailmox keeps this in that pool:/,
       );
     }),
-  300_000,
 );
 
 test("what tailmox keeps in other pools comes after the full one, which is said to have none of it", () => {

@@ -24,7 +24,7 @@ import { cannotStartOn, editConfig, migrate, migration, shutsDownSlowly, stateOf
 const failBack = (sim: Simulator, request = {}) => migrate(sim, { target: "pve1", ...request });
 
 function it(title: string, body: (sim: Simulator) => Promise<void>): void {
-  test(title, () => simulate({}, body), 30_000);
+  test(title, () => simulate({}, body));
 }
 
 /** Guest 100 runs on pve2 after a failover, and pve1 is back. Returns the last write to its unreplicated disk. */

@@ -115,7 +115,7 @@ test("after a kill at any change, a second run finishes, and keeps the snapshots
     expect([haOf(sim), records(sim)]).toMatchObject([ha, [{ isOfMigration: true, kept: [{}, {}] }]]);
     expect(disksOf(sim, "pve1").filter((path) => /snap_kept-.*_old/.test(path))).toHaveLength(2);
   });
-}, 600_000);
+});
 
 test("a stopped guest can be started after a kill at any change, and a second run takes its new data along", async () => {
   await killAtEachChange(THIN, async (sim, interrupted) => {
@@ -127,7 +127,7 @@ test("a stopped guest can be started after a kill at any change, and a second ru
     await expectSettled(sim, "pve2", "pve1", writes);
     expect(records(sim)).toEqual([]);
   });
-}, 600_000);
+});
 
 for (const node of ["pve1", "pve2"])
   for (const command of [
@@ -153,37 +153,29 @@ for (const node of ["pve1", "pve2"])
       },
     );
 
-test(
-  "no command that fails loses a write",
-  () =>
-    failEachCommand(THIN, async (sim, disturbed) => {
-      await prepare(sim);
-      const writes = sim.write("100");
-      if (!(await disturbed(() => migrate(sim)))) {
-        writes.push(...sim.write("100"));
-        await sim.wait(70_000);
-        await migrate(sim);
-      }
-      await expectSettled(sim, "pve2", "pve1", writes);
-    }),
-  600_000,
-);
+test("no command that fails loses a write", () =>
+  failEachCommand(THIN, async (sim, disturbed) => {
+    await prepare(sim);
+    const writes = sim.write("100");
+    if (!(await disturbed(() => migrate(sim)))) {
+      writes.push(...sim.write("100"));
+      await sim.wait(70_000);
+      await migrate(sim);
+    }
+    await expectSettled(sim, "pve2", "pve1", writes);
+  }));
 
-test(
-  "an upgrade moves a guest away and back, unless that would cost it its snapshots",
-  () =>
-    simulate(THIN, async (sim) => {
-      await upgrading.prepare(sim);
-      await byHand(sim, "snapshot", "200", "old");
-      expect((await upgrading.failure(sim, { move: ["200"] })).likely).toContain("snapshots on LVM-thin");
-      await byHand(sim, "delsnapshot", "200", "old");
-      const [write] = sim.write("200");
-      await upgrading.upgrade(sim, { move: ["200"] });
-      expectOrder(sim, /^pve3: qm start 200/, /\(reboot/, /^pve2: qm start 200/);
-      expect(sim.whereIs(write)).toContain("pve2:vm-200-disk-0");
-    }),
-  300_000,
-);
+test("an upgrade moves a guest away and back, unless that would cost it its snapshots", () =>
+  simulate(THIN, async (sim) => {
+    await upgrading.prepare(sim);
+    await byHand(sim, "snapshot", "200", "old");
+    expect((await upgrading.failure(sim, { move: ["200"] })).likely).toContain("snapshots on LVM-thin");
+    await byHand(sim, "delsnapshot", "200", "old");
+    const [write] = sim.write("200");
+    await upgrading.upgrade(sim, { move: ["200"] });
+    expectOrder(sim, /^pve3: qm start 200/, /\(reboot/, /^pve2: qm start 200/);
+    expect(sim.whereIs(write)).toContain("pve2:vm-200-disk-0");
+  }));
 
 scenario(
   "a failover takes over from a handover whose source fails, and the guest fails back",

@@ -43,7 +43,7 @@ describe("a left disk that shares a snapshot of the guest with its stale replica
       await bringBack(sim);
       await body(sim, write);
     };
-    test(title, () => simulate({}, run), 30_000);
+    test(title, () => simulate({}, run));
   }
 
   it("is not rolled back once that replica is attached, and doctor's advice sets it aside", async (sim, write) => {

@@ -8,7 +8,7 @@ export const THIN = { storage: "thin" } as const;
 export const TWO_DISKS = { disks: ["local-lvm", "local-lvm"] } as const;
 
 export function scenario(title: string, spec: GuestSpec, body: (sim: Simulator) => Promise<void>): void {
-  test(title, () => simulate(THIN, (sim) => prepare(sim, spec).then(() => body(sim))), 60_000);
+  test(title, () => simulate(THIN, (sim) => prepare(sim, spec).then(() => body(sim))));
 }
 
 /** A node's volumes without its versions, and without the time in the name of saved data. */

@@ -32,22 +32,19 @@ describe.each([
   const AT_HOME = [`${own}:vm-100-disk-0`, "local-lvm:vm-100-disk-1"].sort();
   const AWAY = ["disk-0", "disk-1"].map((name) => `${other}:vm-100-${name}`);
   const it = (title: string, body: (sim: Simulator, writes: string[]) => Promise<void>) =>
-    test(
-      title,
-      () =>
-        simulate(THIN, async (sim) => {
-          arrange(sim);
-          await sim.addGuest("100", {
-            disks: [own, "local-lvm"],
-            address: "192.168.1.50",
-          });
-          const writes = sim.write("100");
-          await sim.run("pve1", replicate({ schedule: "2099-01-01" }));
-          await untilSynced(sim);
-          for (const node of sim.nodes) node.sync();
-          await body(sim, writes);
-        }),
-      180_000,
+    test(title, () =>
+      simulate(THIN, async (sim) => {
+        arrange(sim);
+        await sim.addGuest("100", {
+          disks: [own, "local-lvm"],
+          address: "192.168.1.50",
+        });
+        const writes = sim.write("100");
+        await sim.run("pve1", replicate({ schedule: "2099-01-01" }));
+        await untilSynced(sim);
+        for (const node of sim.nodes) node.sync();
+        await body(sim, writes);
+      }),
     );
 
   it("is tested, fails over, and fails back to its own storage", async (sim, writes) => {

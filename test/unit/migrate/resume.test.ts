@@ -54,20 +54,15 @@ describe.each([
         await sim.wait(300_000);
         expect(stateOf(sim)).toBe("running on pve2");
       }),
-    300_000,
   );
 
-  test(
-    "a second run fails and leaves it running on its old node if the target cannot start it",
-    () =>
-      afterEachKill(["pve2"], async (sim) => {
-        expect(await failureOf(sim)).toMatchObject({
-          message: expect.stringContaining("is running on pve1"),
-        });
-        expect(stateOf(sim)).toBe("running on pve1");
-      }),
-    300_000,
-  );
+  test("a second run fails and leaves it running on its old node if the target cannot start it", () =>
+    afterEachKill(["pve2"], async (sim) => {
+      expect(await failureOf(sim)).toMatchObject({
+        message: expect.stringContaining("is running on pve1"),
+      });
+      expect(stateOf(sim)).toBe("running on pve1");
+    }));
 });
 
 /** Kills a migration while it runs this command, which itself goes on to its end. */

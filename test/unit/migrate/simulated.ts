@@ -21,7 +21,7 @@ export async function prepare(sim: Simulator, spec: GuestSpec = {}): Promise<voi
 }
 
 export function scenario(title: string, spec: GuestSpec, body: (sim: Simulator) => Promise<void>): void {
-  test(title, () => simulate({}, (sim) => prepare(sim, spec).then(() => body(sim))), 30_000);
+  test(title, () => simulate({}, (sim) => prepare(sim, spec).then(() => body(sim))));
 }
 
 /** Makes the guest's hookscript fail on these nodes, and succeed on all others. */

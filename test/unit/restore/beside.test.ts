@@ -128,4 +128,4 @@ test("a guest goes back to a backup and forward again, wherever that is killed",
     await expectAt(sim, now);
   });
   expect(kills).toBeGreaterThan(8);
-}, 300_000);
+});

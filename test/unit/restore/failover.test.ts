@@ -109,4 +109,4 @@ test("the service finishes a killed failover from the same point", async () => {
     expect(records(sim).filter(({ reason }) => reason === "restore")).toHaveLength(1);
   });
   expect(kills).toBeGreaterThan(8);
-}, 300_000);
+});

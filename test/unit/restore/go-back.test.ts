@@ -332,4 +332,4 @@ test("a restore into saved data can be killed anywhere", async () => {
     await expectAt(sim, states.now);
   });
   expect(kills).toBeGreaterThan(8);
-}, 300_000);
+});

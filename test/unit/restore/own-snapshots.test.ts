@@ -153,7 +153,7 @@ describe("the owner's snapshot on LVM-thin", () => {
       expect(disksOn(sim, "pve1")).toContain("vm-100-state-old");
       await expectRollback(sim, "old", data);
     });
-  }, 240_000);
+  });
 });
 
 describe("the owner's snapshot on ZFS", () => {

@@ -50,51 +50,47 @@ async function follow(sim: Simulator, alert: string) {
 }
 
 describe.each(["thin", "zfs"] as const)("on %s", (storage) => {
-  test(
-    "the owner is asked about saved data that grows, keeps its files, and no pool fills",
-    () =>
-      livedInPair({ storage, guests: [90 * GB] }, async (sim) => {
-        const write = sim.write("100");
-        await sim.crash("pve1");
-        await sim.run("pve2", failover({ node: "pve1", acceptRisks: ["alone"] }));
-        await sim.boot("pve1");
-        await sim.wait(150_000);
-        await untilIdle(sim);
-        await sim.run("pve1", failback());
-        const request = () => alertsOf(sim).find((one) => one.includes("saved data takes"));
-        const day = () => passDays(sim, 1, () => overwrite(sim, "100", 0.04), { periodMinutes: 1_440 });
-        await day();
-        expect(request()).toBeUndefined();
-        for (let days = 0; days < 6 && !request(); days++) await day();
-        expect(request()).toMatch(/saved data takes 1\d(?:\.\d)? GB of \S+ \(\d+ %\) on pve\d/);
-        // The owner takes a few days, after which the points from before the failover are gone.
-        for (let days = 0; days < 2; days++) await day();
-        await sim.run("pve1", restoring("scheduled", { action: "delete" }));
-        await day();
-        const saved = (await listed(sim)).points.find(({ kind }) => kind === "unreplicated");
-        expect(saved?.bytes).toBeLessThan(GB);
-        expect(saved?.freedBytes).toBeGreaterThan(10 * GB);
-        const items = (await Promise.all(NODES.map((node) => footprintOf(sim, node)))).flat();
-        const shown = items.reduce((sum, one) => sum + (one.kind === "saved" ? (one.freedBytes ?? 0) : 0), 0);
-        expect(shown).toBe(saved?.freedBytes ?? 0);
+  test("the owner is asked about saved data that grows, keeps its files, and no pool fills", () =>
+    livedInPair({ storage, guests: [90 * GB] }, async (sim) => {
+      const write = sim.write("100");
+      await sim.crash("pve1");
+      await sim.run("pve2", failover({ node: "pve1", acceptRisks: ["alone"] }));
+      await sim.boot("pve1");
+      await sim.wait(150_000);
+      await untilIdle(sim);
+      await sim.run("pve1", failback());
+      const request = () => alertsOf(sim).find((one) => one.includes("saved data takes"));
+      const day = () => passDays(sim, 1, () => overwrite(sim, "100", 0.04), { periodMinutes: 1_440 });
+      await day();
+      expect(request()).toBeUndefined();
+      for (let days = 0; days < 6 && !request(); days++) await day();
+      expect(request()).toMatch(/saved data takes 1\d(?:\.\d)? GB of \S+ \(\d+ %\) on pve\d/);
+      // The owner takes a few days, after which the points from before the failover are gone.
+      for (let days = 0; days < 2; days++) await day();
+      await sim.run("pve1", restoring("scheduled", { action: "delete" }));
+      await day();
+      const saved = (await listed(sim)).points.find(({ kind }) => kind === "unreplicated");
+      expect(saved?.bytes).toBeLessThan(GB);
+      expect(saved?.freedBytes).toBeGreaterThan(10 * GB);
+      const items = (await Promise.all(NODES.map((node) => footprintOf(sim, node)))).flat();
+      const shown = items.reduce((sum, one) => sum + (one.kind === "saved" ? (one.freedBytes ?? 0) : 0), 0);
+      expect(shown).toBe(saved?.freedBytes ?? 0);
 
-        const stopFailing = failing(sim, /archive-files\.sh/);
-        await expect(follow(sim, request() ?? "")).rejects.toThrow("so nothing was deleted");
-        stopFailing();
-        expect(keptOn(sim)).not.toEqual([]);
-        const before = usedBytes(sim);
-        const { archives = [] } = await follow(sim, request() ?? "");
-        expect(archives.map(({ node, path }) => sim.node(node).read(path)).join()).toContain(String(write));
-        expect(keptOn(sim)).toEqual([]);
-        await passDays(sim, 0.25);
-        expect((before - usedBytes(sim)) / (saved?.freedBytes ?? 0)).toBeWithin(0.95, 1.3);
-        for (const node of NODES) {
-          expect([failedWrites(sim, node), peakFill(sim, node) < 0.95]).toEqual([0, true]);
-          expect(sim.node(node).read(SAVED_SPACE_STATE.path)).toBeUndefined();
-        }
-      }),
-    240_000,
-  );
+      const stopFailing = failing(sim, /archive-files\.sh/);
+      await expect(follow(sim, request() ?? "")).rejects.toThrow("so nothing was deleted");
+      stopFailing();
+      expect(keptOn(sim)).not.toEqual([]);
+      const before = usedBytes(sim);
+      const { archives = [] } = await follow(sim, request() ?? "");
+      expect(archives.map(({ node, path }) => sim.node(node).read(path)).join()).toContain(String(write));
+      expect(keptOn(sim)).toEqual([]);
+      await passDays(sim, 0.25);
+      expect((before - usedBytes(sim)) / (saved?.freedBytes ?? 0)).toBeWithin(0.95, 1.3);
+      for (const node of NODES) {
+        expect([failedWrites(sim, node), peakFill(sim, node) < 0.95]).toEqual([0, true]);
+        expect(sim.node(node).read(SAVED_SPACE_STATE.path)).toBeUndefined();
+      }
+    }));
 
   test("points are shown at what deleting them frees", () =>
     livedInPair({ storage, guests: [50 * GB] }, async (sim) => {
@@ -164,20 +160,16 @@ test.each([
   expect(isSavedDataCostly(pool, { bytes: saved * GB, isGrowing, wasCostly })).toBe(expected);
 });
 
-test(
-  "on thin, the plan that deletes saved data also counts what restore points still share with it",
-  () =>
-    livedInPair({ storage: "thin", guests: [50 * GB] }, async (sim) => {
-      await passDays(sim, 1);
-      sim.write("100");
-      await sim.run("pve1", restoring("replica"));
-      overwrite(sim, "100", 0.2);
-      await passDays(sim, 0.25);
-      const saved = (await listed(sim)).points.find(({ name }) => name.startsWith("saved-"));
-      await sim.run("pve1", restoring(saved?.name, { action: "delete" }));
-      expect(sim.output.join(" ")).toMatch(
-        /frees [\d.]+ [kM]B now, and (9\.\d|10) GB when older restore points/,
-      );
-    }),
-  240_000,
-);
+test("on thin, the plan that deletes saved data also counts what restore points still share with it", () =>
+  livedInPair({ storage: "thin", guests: [50 * GB] }, async (sim) => {
+    await passDays(sim, 1);
+    sim.write("100");
+    await sim.run("pve1", restoring("replica"));
+    overwrite(sim, "100", 0.2);
+    await passDays(sim, 0.25);
+    const saved = (await listed(sim)).points.find(({ name }) => name.startsWith("saved-"));
+    await sim.run("pve1", restoring(saved?.name, { action: "delete" }));
+    expect(sim.output.join(" ")).toMatch(
+      /frees [\d.]+ [kM]B now, and (9\.\d|10) GB when older restore points/,
+    );
+  }));

@@ -75,7 +75,7 @@ test("a reversal gives the original its name back, wherever it is killed", async
     await expectAt(sim, one);
   });
   expect(kills).toBeGreaterThan(8);
-}, 300_000);
+});
 
 test("the restored snapshot can be deleted, wherever the restore was killed", async () => {
   const kills = await killAtEachChange({}, async (sim, interrupted) => {
@@ -85,7 +85,7 @@ test("the restored snapshot can be deleted, wherever the restore was killed", as
     await byHand(sim, "delsnapshot", "100", "one");
   });
   expect(kills).toBeGreaterThan(8);
-}, 300_000);
+});
 
 it("the twin of a snapshot with a long name can be a base", async (sim) => {
   const name = "before-the-upgrade-of-the-database";
@@ -116,7 +116,7 @@ test("after a killed reversal that is finished without the replica, the job runs
     await expectAt(sim, now);
   });
   expect(kills).toBeGreaterThan(8);
-}, 300_000);
+});
 
 test("the names of points and origins are short enough to be a base", () => {
   for (const name of [pointSnapshot("auto-20261228-2347"), originSnapshot(String(2n ** 64n - 1n))])

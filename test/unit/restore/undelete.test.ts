@@ -59,7 +59,7 @@ test("with its VMID reused, it comes back under another one at an older point, w
     await sim.runJob("100-0");
   });
   expect(kills).toBeGreaterThan(8);
-}, 300_000);
+});
 
 it("it gets its disks although its new configuration is read without the lock", async (sim) => {
   const states = await deleteGuest(sim);

@@ -8,7 +8,7 @@ import { type GuestSpec, type Simulator, simulate, type Work } from "../../sim/s
 import { disabledJobs } from "../failover/on-simulator.ts";
 
 export function it(title: string, body: (sim: Simulator) => Promise<void>): void {
-  test(title, () => simulate({}, body), 60_000);
+  test(title, () => simulate({}, body));
 }
 
 /** `tailmox restore 100 POINT --yes`, with other options on top. */

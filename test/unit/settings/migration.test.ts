@@ -18,8 +18,6 @@ import { isActive } from "../../sim/programs/systemd.ts";
 import { POOL, takeSnapshot } from "../../sim/programs/zfs.ts";
 import { killAtEachChange, type Simulator, simulate, type Work } from "../../sim/simulator.ts";
 
-const TIMEOUT_MS = 120_000;
-
 /** Returns the results of the steps that ran. */
 const migration: Work<string[]> = async (cluster) => {
   const options = { caller: cluster.here.name };
@@ -53,39 +51,31 @@ describe("the monitors and the snippet timers of e4c9c5b4", () => {
     expect(timerFiles(sim)).toEqual([]);
   }
 
-  test(
-    "become the cluster's settings, and lose no URL",
-    () =>
-      simulate(TWO_ZFS_SITES, async (sim) => {
-        await load(sim);
-        for (const { name } of sim.nodes) await updatePackage(sim, name);
-        expectMigrated(sim);
-        await sim.applySettings();
-        for (const node of sim.nodes) {
-          expect(node.read(WEBHOOKS_FILE)).toBe("https://a.test/hook\nhttps://b.test/hook\n");
-          expect(node.read(HEARTBEAT_FILE)).toBe("https://beat.test/ping");
-          expect(node.read(unitPath(MONITOR_UNIT))).toContain("ALERT_AFTER=600 ");
-          expect(isActive(node, MONITOR_UNIT)).toBe(true);
-          expect(await migrate(sim, node.name)).toEqual([]);
-        }
-      }),
-    TIMEOUT_MS,
-  );
+  test("become the cluster's settings, and lose no URL", () =>
+    simulate(TWO_ZFS_SITES, async (sim) => {
+      await load(sim);
+      for (const { name } of sim.nodes) await updatePackage(sim, name);
+      expectMigrated(sim);
+      await sim.applySettings();
+      for (const node of sim.nodes) {
+        expect(node.read(WEBHOOKS_FILE)).toBe("https://a.test/hook\nhttps://b.test/hook\n");
+        expect(node.read(HEARTBEAT_FILE)).toBe("https://beat.test/ping");
+        expect(node.read(unitPath(MONITOR_UNIT))).toContain("ALERT_AFTER=600 ");
+        expect(isActive(node, MONITOR_UNIT)).toBe(true);
+        expect(await migrate(sim, node.name)).toEqual([]);
+      }
+    }));
 
-  test(
-    "are migrated by the next run, wherever one is killed",
-    async () => {
-      const kills = await killAtEachChange(TWO_ZFS_SITES, async (sim, interrupted) => {
-        await load(sim);
-        await migrate(sim);
-        await interrupted("pve2", migration);
-        await migrate(sim, "pve2");
-        expectMigrated(sim);
-      });
-      expect(kills).toBeGreaterThan(3);
-    },
-    TIMEOUT_MS,
-  );
+  test("are migrated by the next run, wherever one is killed", async () => {
+    const kills = await killAtEachChange(TWO_ZFS_SITES, async (sim, interrupted) => {
+      await load(sim);
+      await migrate(sim);
+      await interrupted("pve2", migration);
+      await migrate(sim, "pve2");
+      expectMigrated(sim);
+    });
+    expect(kills).toBeGreaterThan(3);
+  });
 });
 
 describe("the holds of an initial sync of 890053c", () => {

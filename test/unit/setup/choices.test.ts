@@ -51,4 +51,4 @@ test("the table of settings shows everything that setup chooses, and nothing els
     value ?? expect.any(String),
   ]);
   expect(Object.fromEntries(chosen)).toEqual(Object.fromEntries(declared));
-}, 200_000);
+});

@@ -68,33 +68,25 @@ test("the second host of a lived-in home prints about 150 lines, with every dang
   expect(text).not.toMatch(/\d of \d+ (?:settings|nodes):/);
   for (const detail of DETAILS)
     expect([detail, text.includes(detail), log.includes(detail)]).toEqual([detail, false, true]);
-}, 300_000);
+});
 
 test("--verbose shows every step and detail", async () => {
   const { text } = await joinLivedInHome({ verbose: true });
   for (const detail of [...DETAILS, "join through pve1: joined", "settings: stored"])
     expect(text).toContain(detail);
-}, 300_000);
+});
 
-test(
-  "the guests that need a backup are in the same plan, and a warning names them together",
-  () =>
-    afterSetup(readHome("media-on-a-second-disk"), async ({ screen, asked }) => {
-      const [, plan = "", ...later] = screen.split(/^Plan(?: for the cluster| \(.*)?$/m);
-      expect(later).toEqual([]);
-      expect(asked.slice(-2)).toEqual(["Setup: Continue?", expect.stringContaining("Make the first backup")]);
-      for (const words of ["backs up", "No points are taken of any of", "!! The backup of"])
-        expect(plan.replace(/\s+/g, " ")).toContain(`${words} guests 105, 106, 107`);
-    }),
-  300_000,
-);
+test("the guests that need a backup are in the same plan, and a warning names them together", () =>
+  afterSetup(readHome("media-on-a-second-disk"), async ({ screen, asked }) => {
+    const [, plan = "", ...later] = screen.split(/^Plan(?: for the cluster| \(.*)?$/m);
+    expect(later).toEqual([]);
+    expect(asked.slice(-2)).toEqual(["Setup: Continue?", expect.stringContaining("Make the first backup")]);
+    for (const words of ["backs up", "No points are taken of any of", "!! The backup of"])
+      expect(plan.replace(/\s+/g, " ")).toContain(`${words} guests 105, 106, 107`);
+  }));
 
-test(
-  "the plan offers a mount point for the backups only if it fits beside the planned replicas",
-  () =>
-    afterSetup(readHome("nas-in-a-guest"), async ({ screen }) => {
-      expect(screen).toContain("!! The backup of guests 105, 106, 108 lacks mp0.");
-      expect(screen).not.toContain("goes beyond");
-    }),
-  300_000,
-);
+test("the plan offers a mount point for the backups only if it fits beside the planned replicas", () =>
+  afterSetup(readHome("nas-in-a-guest"), async ({ screen }) => {
+    expect(screen).toContain("!! The backup of guests 105, 106, 108 lacks mp0.");
+    expect(screen).not.toContain("goes beyond");
+  }));

@@ -121,110 +121,104 @@ function beforeFirstBackup(
 test.each([
   ["LVM-thin", ON_THIN, DEFAULT_STORAGES],
   ["ZFS", ON_ZFS, ZFS_HOST],
-] as const)(
-  "on %s, every command gives each guest the same verdict",
-  (_, rows, storages) =>
-    beforeFirstBackup(
-      homeOf(storages, rows),
-      async (story) => {
-        const { sim, screen } = story;
-        const idsWith = (...steps: readonly Step[]) =>
-          rows.flatMap(([, step], index) => (steps.includes(step) ? idOf(index) : []));
-        const [replicated, partial, none] = [
-          idsWith("replica", "partial-replica"),
-          idsWith("partial-replica"),
-          idsWith("none"),
-        ];
-        const [join = "", setup = ""] = screen.split("Plan for the cluster");
-        expect(named(join, "if there is room for it:")).toEqual(replicated);
-        expect(named(join, "Not protected by a replica:")).toEqual(none);
-        // A bind mount gets a mirror instead.
-        const lacking = partial.filter((id) => rows[Number(id) - 100]?.[2] !== "bind-mount");
-        expect(named(join, "The replica of")).toEqual(lacking);
-        expect(named(setup, "The replica of")).toEqual(lacking);
-        expect(named(setup, "Cannot replicate")).toEqual(none);
-        const jobs = await sim.run("pve2", (cluster) => cluster.replication.jobs());
-        expect(jobs.map(({ guest }) => guest).sort()).toEqual(replicated);
+] as const)("on %s, every command gives each guest the same verdict", (_, rows, storages) =>
+  beforeFirstBackup(
+    homeOf(storages, rows),
+    async (story) => {
+      const { sim, screen } = story;
+      const idsWith = (...steps: readonly Step[]) =>
+        rows.flatMap(([, step], index) => (steps.includes(step) ? idOf(index) : []));
+      const [replicated, partial, none] = [
+        idsWith("replica", "partial-replica"),
+        idsWith("partial-replica"),
+        idsWith("none"),
+      ];
+      const [join = "", setup = ""] = screen.split("Plan for the cluster");
+      expect(named(join, "if there is room for it:")).toEqual(replicated);
+      expect(named(join, "Not protected by a replica:")).toEqual(none);
+      // A bind mount gets a mirror instead.
+      const lacking = partial.filter((id) => rows[Number(id) - 100]?.[2] !== "bind-mount");
+      expect(named(join, "The replica of")).toEqual(lacking);
+      expect(named(setup, "The replica of")).toEqual(lacking);
+      expect(named(setup, "Cannot replicate")).toEqual(none);
+      const jobs = await sim.run("pve2", (cluster) => cluster.replication.jobs());
+      expect(jobs.map(({ guest }) => guest).sort()).toEqual(replicated);
 
-        const listed = (await protections(sim)).map(({ replica, source, obstacles }) => {
-          const disk = replica?.disks.find(({ code }) => code !== null);
-          expect(source).toBe(replica?.step === "none" ? "none" : "replica");
-          expect(obstacles.map(({ code }) => code)).toEqual(
-            replica?.step === "none" && disk?.code ? [disk.code] : [],
-          );
-          return [replica?.step, ...(disk ? [disk.code, disk.remedy] : [])];
-        });
-        expect<unknown>(listed).toEqual(rows.map(([, ...expected]) => expected));
-
-        const { status, dashboard } = await statusAndDashboard(sim);
-        // The guest never reads an unused disk, so it starts as it is.
-        const verdicts = rows.map(([config, step]) =>
-          step === "none"
-            ? "unprotected"
-            : step === "replica" || config.includes("unused")
-              ? "starts"
-              : "adjusted",
+      const listed = (await protections(sim)).map(({ replica, source, obstacles }) => {
+        const disk = replica?.disks.find(({ code }) => code !== null);
+        expect(source).toBe(replica?.step === "none" ? "none" : "replica");
+        expect(obstacles.map(({ code }) => code)).toEqual(
+          replica?.step === "none" && disk?.code ? [disk.code] : [],
         );
-        expect(status.map(({ verdict }) => verdict)).toEqual(verdicts);
-        expect(dashboard?.guests.map(({ verdict }) => verdict)).toEqual(verdicts);
+        return [replica?.step, ...(disk ? [disk.code, disk.remedy] : [])];
+      });
+      expect<unknown>(listed).toEqual(rows.map(([, ...expected]) => expected));
 
-        const accepted: string[] = [];
-        for (const id of rows.map((_row, index) => idOf(index)))
-          await sim.run("pve1", replicate({ guests: [id], dryRun: true })).then(
-            () => accepted.push(id),
-            (error: unknown) => expect(error).toMatchObject({ code: "E_COPY_STORAGE" }),
-          );
-        expect(accepted).toEqual(replicated);
+      const { status, dashboard } = await statusAndDashboard(sim);
+      // The guest never reads an unused disk, so it starts as it is.
+      const verdicts = rows.map(([config, step]) =>
+        step === "none"
+          ? "unprotected"
+          : step === "replica" || config.includes("unused")
+            ? "starts"
+            : "adjusted",
+      );
+      expect(status.map(({ verdict }) => verdict)).toEqual(verdicts);
+      expect(dashboard?.guests.map(({ verdict }) => verdict)).toEqual(verdicts);
 
-        const options = {
-          node: "pve1",
-          guests: [],
-          all: true,
-          acceptRisks: ["missing-data"],
-          waitMs: 60_000,
-          command: "failover",
-        };
-        const tests = await sim.run("pve2", (cluster, ui) =>
-          testFailovers(cluster, { ...options, yes: true, dryRun: false }, ["pve1"], ui),
+      const accepted: string[] = [];
+      for (const id of rows.map((_row, index) => idOf(index)))
+        await sim.run("pve1", replicate({ guests: [id], dryRun: true })).then(
+          () => accepted.push(id),
+          (error: unknown) => expect(error).toMatchObject({ code: "E_COPY_STORAGE" }),
         );
-        const passed = tests?.flatMap(({ guests }) => guests.flatMap(({ guest, ok }) => (ok ? guest : [])));
-        expect(passed?.sort()).toEqual(replicated);
-        expect((await loseHome(story)).started).toEqual(replicated);
-      },
-      storages,
-    ),
-  240_000,
+      expect(accepted).toEqual(replicated);
+
+      const options = {
+        node: "pve1",
+        guests: [],
+        all: true,
+        acceptRisks: ["missing-data"],
+        waitMs: 60_000,
+        command: "failover",
+      };
+      const tests = await sim.run("pve2", (cluster, ui) =>
+        testFailovers(cluster, { ...options, yes: true, dryRun: false }, ["pve1"], ui),
+      );
+      const passed = tests?.flatMap(({ guests }) => guests.flatMap(({ guest, ok }) => (ok ? guest : [])));
+      expect(passed?.sort()).toEqual(replicated);
+      expect((await loseHome(story)).started).toEqual(replicated);
+    },
+    storages,
+  ),
 );
 
 test.each([
   ["LVM-thin", ON_THIN, DEFAULT_STORAGES],
   ["ZFS", ON_ZFS, ZFS_HOST],
-] as const)(
-  "on %s, each advised command gives its guest a complete replica",
-  (_, rows, storages) =>
-    beforeFirstBackup(
-      homeOf(storages, rows),
-      async ({ sim }) => {
-        const fixable = rows.flatMap(([config, step, , remedy], index) =>
-          remedy === "back-up" || step === "replica" || (step !== "none" && config.includes("unused"))
-            ? []
-            : index,
-        );
-        // On ZFS, a disk that was left out has "Skip replication" until the next fix clears it.
-        for (const _round of [1, 2]) {
-          const before = await protections(sim);
-          for (const index of fixable) {
-            const { obstacles = [], adjustments = [] } = before[index] ?? {};
-            for (const { fix } of [...obstacles, ...adjustments]) await follow(sim, idOf(index), fix);
-          }
-          await sim.wait(20 * 60_000);
+] as const)("on %s, each advised command gives its guest a complete replica", (_, rows, storages) =>
+  beforeFirstBackup(
+    homeOf(storages, rows),
+    async ({ sim }) => {
+      const fixable = rows.flatMap(([config, step, , remedy], index) =>
+        remedy === "back-up" || step === "replica" || (step !== "none" && config.includes("unused"))
+          ? []
+          : index,
+      );
+      // On ZFS, a disk that was left out has "Skip replication" until the next fix clears it.
+      for (const _round of [1, 2]) {
+        const before = await protections(sim);
+        for (const index of fixable) {
+          const { obstacles = [], adjustments = [] } = before[index] ?? {};
+          for (const { fix } of [...obstacles, ...adjustments]) await follow(sim, idOf(index), fix);
         }
-        const after = await protections(sim);
-        expect(
-          fixable.map((index) => `${idOf(index)} ${after[index]?.replica?.step} ${after[index]?.text}`),
-        ).toEqual(fixable.map((index) => `${idOf(index)} replica starts on pve2`));
-      },
-      storages,
-    ),
-  240_000,
+        await sim.wait(20 * 60_000);
+      }
+      const after = await protections(sim);
+      expect(
+        fixable.map((index) => `${idOf(index)} ${after[index]?.replica?.step} ${after[index]?.text}`),
+      ).toEqual(fixable.map((index) => `${idOf(index)} replica starts on pve2`));
+    },
+    storages,
+  ),
 );

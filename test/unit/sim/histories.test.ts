@@ -36,7 +36,7 @@ test(`${SEEDS.length} random histories keep the invariants${isShortRun() ? "" : 
   expect(failures).toEqual([]);
   // A few histories say nothing about how often a command completes.
   if (!isShortRun()) expect(hardlyCompleted(found)).toEqual([]);
-}, 1_800_000);
+});
 
 const WATCHED = shortened(
   [...seedsFrom(1, 30), ...seedsFrom(FIRST_WITH_PRIMARY + 1, FIRST_WITH_PRIMARY + 10)],
@@ -52,7 +52,7 @@ test(`in ${WATCHED.length} random histories, silence means that the guests are p
   if (!isShortRun())
     for (const rule of [NAMED, QUIET])
       expect(outcomes.filter(({ what }) => what === rule).length).toBeGreaterThan(9);
-}, 900_000);
+});
 
 const ON_THIN = shortened(
   [...seedsFrom(3, 9), POINTS.first, TASKS.first, REPAIRED.first + REPAIRED.every],
@@ -65,7 +65,7 @@ test(`${ON_THIN.length} random histories keep the invariants on LVM-thin`, async
     failures.push(`${failure} (npm run histories -- ${seed} --thin --shrink)`),
   );
   expect(failures).toEqual([]);
-}, 900_000);
+});
 
 const REBOOTS = shortened(seedsFrom(FIRST_WITH_REBOOTS + 1, FIRST_WITH_REBOOTS + 40), 8);
 
@@ -76,7 +76,7 @@ test(`${REBOOTS.length} random histories keep the invariants when a node reboots
   );
   expect(failures).toEqual([]);
   if (!isShortRun()) expect(outcomes.filter(({ what }) => what === WORKS_ALONE).length).toBeGreaterThan(5);
-}, 900_000);
+});
 
 const MUST_COMPLETE = [
   ...["restore", FROM_ARCHIVE, "failover --from", FROM_BACKUP],
@@ -97,5 +97,4 @@ test.each([
     const completed = outcomes.flatMap(({ what, end }) => (end === "completed" ? what : []));
     if (!isShortRun()) expect(MUST_COMPLETE.filter((what) => !completed.includes(what))).toEqual([]);
   },
-  900_000,
 );

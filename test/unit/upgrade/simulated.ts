@@ -38,7 +38,7 @@ export async function addGuest(sim: Simulator, id: string, spec: Parameters<Simu
 
 /** A test on a cluster that `prepare` has set up. */
 export function scenario(title: string, body: (sim: Simulator) => Promise<void>, layout: Layout = {}): void {
-  test(title, () => simulate(layout, (sim) => prepare(sim).then(() => body(sim))), 30_000);
+  test(title, () => simulate(layout, (sim) => prepare(sim).then(() => body(sim))));
 }
 
 export function upgrade(sim: Simulator, options: Partial<UpgradeOptions> = {}, on = "pve1") {

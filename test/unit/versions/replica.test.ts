@@ -58,7 +58,7 @@ test("such a failover is finished after a kill at any change", async () => {
     await sim.run("pve2", failover());
     expect([sim.runningOn("100"), dataOf(sim), await namesOf(sim)]).toEqual([["pve2"], complete, ["saved"]]);
   });
-}, 300_000);
+});
 
 it("a guest starts although its pool has no space to go back", async (sim) => {
   await breakSync(sim);

@@ -58,7 +58,7 @@ function after(
     await sim.wait(120_000);
     await body(sim, original, since);
   };
-  test(`on ${kind}, ${title}`, () => simulate(layout, story), 120_000);
+  test(`on ${kind}, ${title}`, () => simulate(layout, story));
 }
 
 /** The last write on each attached disk. */

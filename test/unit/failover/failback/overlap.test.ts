@@ -14,7 +14,7 @@ import { THIN } from "../on-thin.ts";
 import { failback } from "./simulated.ts";
 
 const it = (title: string, body: (sim: Simulator) => Promise<void>) =>
-  test(title, () => simulate(THIN, body), 120_000);
+  test(title, () => simulate(THIN, body));
 
 const inOrder = (startup: string): GuestSpec => ({ config: `startup: ${startup}\n` });
 
@@ -150,7 +150,7 @@ test("a second run finishes all guests, wherever the first was killed", async ()
     process.env.TAILMOX_FAULTS ? 1 : 5,
   );
   expect(kills).toBeGreaterThan(5);
-}, 300_000);
+});
 
 it("a restore point that only the old node has follows after the failback, and no disk is compared", async (sim) => {
   await failedOver(sim, [{ bytes: 1e9 }], async () => {

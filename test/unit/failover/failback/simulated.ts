@@ -13,5 +13,5 @@ export function failback(options: Partial<FailbackOptions> = {}): Work<FailbackR
 }
 
 export function it(title: string, body: (sim: Simulator) => Promise<void>): void {
-  test(title, () => simulate({}, body), 60_000);
+  test(title, () => simulate({}, body));
 }

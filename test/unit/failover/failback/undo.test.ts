@@ -201,20 +201,16 @@ for (const ha of [true, false]) {
       await expectUndone(sim, histories, ha ? "running on pve1" : "off on pve1");
       if (ha) expect(sim.node("pve3").read(HA_RESOURCES)).toContain("state started");
     });
-  }, 300_000);
+  });
 }
 
-test(
-  "--undo is finished by a second run if any command fails",
-  () =>
-    failEachCommand({}, async (sim, disturbed) => {
-      const histories = await diverge(sim);
-      const run = async () => {
-        const [left] = (await sim.run("pve3", undo)).left;
-        if (left) throw new UserError("E_MOVE", left.why, { likely: "", fix: left.fix });
-      };
-      if (!(await disturbed(run))) await run();
-      await expectUndone(sim, histories);
-    }),
-  3_600_000,
-);
+test("--undo is finished by a second run if any command fails", () =>
+  failEachCommand({}, async (sim, disturbed) => {
+    const histories = await diverge(sim);
+    const run = async () => {
+      const [left] = (await sim.run("pve3", undo)).left;
+      if (left) throw new UserError("E_MOVE", left.why, { likely: "", fix: left.fix });
+    };
+    if (!(await disturbed(run))) await run();
+    await expectUndone(sim, histories);
+  }));

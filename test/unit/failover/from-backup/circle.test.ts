@@ -40,32 +40,28 @@ async function statusOf(sim: Simulator) {
   };
 }
 
-test(
-  "the copies are reported and tested, and the guests return to LVM-thin with what they wrote on ZFS",
-  () =>
-    afterSetup(
-      HOME,
-      async (story) => {
-        const { sim } = story;
-        // One of these nights is that of the weekly test.
-        for (let night = 0; night < 8; night++) await passNight(sim);
-        expect(await statusOf(sim)).toEqual({ fates: IDS.map(() => ["starts", true]), findings: [] });
-        expect(parseState(TESTS_STATE, sim.node("pve1").read(TESTS_STATE.path))?.testResults).toMatchObject(
-          IDS.map((guest) => ({ guest, outcome: "passed" })),
-        );
+test("the copies are reported and tested, and the guests return to LVM-thin with what they wrote on ZFS", () =>
+  afterSetup(
+    HOME,
+    async (story) => {
+      const { sim } = story;
+      // One of these nights is that of the weekly test.
+      for (let night = 0; night < 8; night++) await passNight(sim);
+      expect(await statusOf(sim)).toEqual({ fates: IDS.map(() => ["starts", true]), findings: [] });
+      expect(parseState(TESTS_STATE, sim.node("pve1").read(TESTS_STATE.path))?.testResults).toMatchObject(
+        IDS.map((guest) => ({ guest, outcome: "passed" })),
+      );
 
-        expect((await loseHome(story)).started).toEqual(IDS);
-        const written = IDS.map((id) => sim.write(id)[0]);
-        await returnHome(story);
-        expect((await sim.run("pve2", failback())).left).toEqual([]);
-        expect(IDS.map((id) => sim.node("pve1").running.get(id)?.[0]?.data.at(-1))).toEqual(written);
-        for (const id of IDS) expect(configOf(sim, id).text).toContain(`local-lvm:vm-${id}-disk-`);
+      expect((await loseHome(story)).started).toEqual(IDS);
+      const written = IDS.map((id) => sim.write(id)[0]);
+      await returnHome(story);
+      expect((await sim.run("pve2", failback())).left).toEqual([]);
+      expect(IDS.map((id) => sim.node("pve1").running.get(id)?.[0]?.data.at(-1))).toEqual(written);
+      for (const id of IDS) expect(configOf(sim, id).text).toContain(`local-lvm:vm-${id}-disk-`);
 
-        await sim.applySettings();
-        await passNight(sim);
-        expect(await statusOf(sim)).toEqual({ fates: IDS.map(() => ["starts", true]), findings: [] });
-      },
-      ONLY_ZFS,
-    ),
-  300_000,
-);
+      await sim.applySettings();
+      await passNight(sim);
+      expect(await statusOf(sim)).toEqual({ fates: IDS.map(() => ["starts", true]), findings: [] });
+    },
+    ONLY_ZFS,
+  ));

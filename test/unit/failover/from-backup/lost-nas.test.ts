@@ -77,7 +77,7 @@ test("the restore ends well wherever it is killed", async () => {
     expectNoLeftovers(sim);
   });
   expect(kills).toBeGreaterThan(10);
-}, 300_000);
+});
 
 test("an instance that has kept running on the NAS shares no disk with the restored one, and is stopped later", () =>
   simulate(TWO_SITES, async (sim) => {

@@ -162,7 +162,7 @@ describe.each(DETOURS)("with a conversion %s", (_, homes, node) => {
       expectHome();
     });
     expect(kills).toBeGreaterThan(8);
-  }, 300_000);
+  });
 
   test("it ends well after a power cut during the conversion, once the lock is removed as advised", () =>
     simulate(TWO_SITES, async (sim) => {

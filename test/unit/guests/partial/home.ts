@@ -86,7 +86,7 @@ export function skipping(guests: Readonly<Record<string, string>>): Record<strin
 }
 
 export function it(title: string, home: Home, body: (story: Story) => Promise<void>): void {
-  test(title, () => afterSetup(home, body), 300_000);
+  test(title, () => afterSetup(home, body));
 }
 
 export function textOf({ nodes }: Simulator, id: string): string {

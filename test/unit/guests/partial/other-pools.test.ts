@@ -26,7 +26,7 @@ function it(title: string, body: (sim: Simulator) => Promise<void>): void {
     for (const node of sim.nodes.slice(1)) node.thinPools.delete("ssd/data");
     return body(sim);
   };
-  test(title, () => simulate({ storage: "both" }, play), 120_000);
+  test(title, () => simulate({ storage: "both" }, play));
 }
 
 /** The guest gets these lines after its last sync, and their volumes have their own IDs as data. */

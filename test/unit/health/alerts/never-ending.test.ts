@@ -15,7 +15,7 @@ import { ofKind } from "./owner.ts";
 const STORAGES = ["thin", "zfs"] as const;
 
 function it(title: string, storage: (typeof STORAGES)[number], story: (sim: Simulator) => Promise<void>) {
-  test(`on ${storage}, ${title}`, () => livedInPair({ storage, guests: [5e9] }, story), 120_000);
+  test(`on ${storage}, ${title}`, () => livedInPair({ storage, guests: [5e9] }, story));
 }
 
 async function findingsOf(sim: Simulator, guest = "100") {

@@ -9,7 +9,7 @@ const HOME: PairOptions = { storage: "thin", guests: [20e9, 10e9] };
 const matching = (...patterns: RegExp[]) => patterns.map((one) => expect.stringMatching(one));
 
 function story(name: string, options: Partial<PairOptions>, play: (sim: Simulator) => Promise<void>): void {
-  test(name, () => livedInPair({ ...HOME, ...options }, play), 300_000);
+  test(name, () => livedInPair({ ...HOME, ...options }, play));
 }
 
 async function serious(sim: Simulator): Promise<string[]> {
@@ -120,7 +120,6 @@ test.each([
       await during(sim, 0.5);
       expect(isStopped()).toEqual([false, false]);
     }),
-  300_000,
 );
 
 story(

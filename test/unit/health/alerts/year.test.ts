@@ -123,30 +123,26 @@ function print(sent: readonly Sent[]): void {
   process.stdout.write(`\n${counts.join(", ")}\n`);
 }
 
-test(
-  "a year with ordinary mishaps has a few messages about each, and otherwise only the weekly report",
-  () =>
-    livedInPair(HOME, async (sim) => {
-      const { sent } = monitorsOf(sim);
-      const startMs = sim.clock.now();
-      const got: Record<string, string[]> = {};
-      for (const [mishap] of MISHAPS) {
-        const known = sent.length;
-        await during(sim, 0.25);
-        await mishap(sim);
-        await during(sim, QUIET_DAYS);
-        got[mishap.name] = titlesOf(sent.slice(known));
-      }
-      if (IS_LONG) print(sent);
-      const wanted = MISHAPS.map(([{ name }, ...titles]) => [
-        name,
-        titles.map((one) => expect.stringMatching(one)),
-      ]);
-      expect(got).toEqual(Object.fromEntries(wanted));
-      const times = [startMs, ...ofKind(sent, "weekly").map(({ atMs }) => atMs), sim.clock.now()];
-      const gaps = times.slice(1).map((ms, index) => (ms - (times[index] ?? 0)) / DAY_MS);
-      expect(Math.max(...gaps)).toBeLessThan(9);
-      expect(Math.min(...gaps.slice(0, -1))).toBeGreaterThanOrEqual(6);
-    }),
-  IS_LONG ? 3_600_000 : 900_000,
-);
+test("a year with ordinary mishaps has a few messages about each, and otherwise only the weekly report", () =>
+  livedInPair(HOME, async (sim) => {
+    const { sent } = monitorsOf(sim);
+    const startMs = sim.clock.now();
+    const got: Record<string, string[]> = {};
+    for (const [mishap] of MISHAPS) {
+      const known = sent.length;
+      await during(sim, 0.25);
+      await mishap(sim);
+      await during(sim, QUIET_DAYS);
+      got[mishap.name] = titlesOf(sent.slice(known));
+    }
+    if (IS_LONG) print(sent);
+    const wanted = MISHAPS.map(([{ name }, ...titles]) => [
+      name,
+      titles.map((one) => expect.stringMatching(one)),
+    ]);
+    expect(got).toEqual(Object.fromEntries(wanted));
+    const times = [startMs, ...ofKind(sent, "weekly").map(({ atMs }) => atMs), sim.clock.now()];
+    const gaps = times.slice(1).map((ms, index) => (ms - (times[index] ?? 0)) / DAY_MS);
+    expect(Math.max(...gaps)).toBeLessThan(9);
+    expect(Math.min(...gaps.slice(0, -1))).toBeGreaterThanOrEqual(6);
+  }));

@@ -20,7 +20,7 @@ export function story(title: string, layout: Layout, body: (sim: Simulator) => P
     playHostNetworks(sim);
     await body(sim);
   };
-  test(title, () => simulate(layout, play), 120_000);
+  test(title, () => simulate(layout, play));
 }
 
 /** Lets `doctor --fix` complete the setup, as `up` would have. */

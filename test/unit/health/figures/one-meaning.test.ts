@@ -53,5 +53,4 @@ test.each(HOME_NAMES)(
       expect(started.sort()).toEqual(after.safe);
       expect(after.page.outages.map(({ starting }) => starting)).toEqual([after.safe.length]);
     }),
-  400_000,
 );

@@ -142,5 +142,4 @@ test.each(["apply", "undo"])(
     });
     expect(kills).toBeGreaterThan(10);
   },
-  300_000,
 );

@@ -84,7 +84,7 @@ async function addRestored(sim: Simulator): Promise<void> {
 
 describe.each(["thin", "zfs"] as const)("on %s", (storage) => {
   const it = (title: string, nodes: number, body: (sim: Simulator) => Promise<void>) =>
-    test(title, () => simulate({ nodes, storage }, body), 120_000);
+    test(title, () => simulate({ nodes, storage }, body));
 
   it("leave deletes the replicas to and from its node", 2, async (sim) => {
     await sim.addGuest("100", { replicas: ["pve2"] });

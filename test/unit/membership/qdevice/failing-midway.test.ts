@@ -99,7 +99,7 @@ test("leave ends with a quorate single node if the QDevice fails meanwhile, also
     expect(pve1.db.files.get("/etc/pve/corosync.conf")).not.toContain("device");
   });
   expect(kills).toBeGreaterThan(30);
-}, 280_000);
+});
 
 test("leave sets the QDevice aside even if that fails just after the node was removed", () =>
   simulate(layout(2), async (sim) => {

@@ -149,25 +149,21 @@ describe("a join", () => {
   test.each([
     ["sets aside", 2],
     ["puts back", 3],
-  ])(
-    "that %s the QDevice is finished by a second run after any kill",
-    async (_, nodes) => {
-      const joiner = `pve${nodes + 1}`;
-      const kills = await killAtSomeChanges(layout(2, nodes - 1), async (sim, interrupted) => {
-        await prepare(sim);
-        if (nodes === 3) await runUp(sim, "pve3");
-        const lapses = watchQuorum(sim);
-        await interrupted(joiner, upWork(sim, { joinTimeoutMs: 30_000 }));
-        await sim.wait(150_000);
-        if (sim.node(joiner).isStandalone) expect(sim.node("pve1").votes.device).toBe(nodes === 2);
-        await runUp(sim, joiner);
-        expectVotes(sim, nodes + 1, nodes === 3);
-        expect(lapses).toEqual([]);
-      });
-      expect(kills).toBeGreaterThan(33);
-    },
-    280_000,
-  );
+  ])("that %s the QDevice is finished by a second run after any kill", async (_, nodes) => {
+    const joiner = `pve${nodes + 1}`;
+    const kills = await killAtSomeChanges(layout(2, nodes - 1), async (sim, interrupted) => {
+      await prepare(sim);
+      if (nodes === 3) await runUp(sim, "pve3");
+      const lapses = watchQuorum(sim);
+      await interrupted(joiner, upWork(sim, { joinTimeoutMs: 30_000 }));
+      await sim.wait(150_000);
+      if (sim.node(joiner).isStandalone) expect(sim.node("pve1").votes.device).toBe(nodes === 2);
+      await runUp(sim, joiner);
+      expectVotes(sim, nodes + 1, nodes === 3);
+      expect(lapses).toEqual([]);
+    });
+    expect(kills).toBeGreaterThan(33);
+  });
 });
 
 describe("leave", () => {
@@ -268,7 +264,6 @@ describe("leave", () => {
       expect(kills).toBeGreaterThan(50);
       if (!isShortRun()) expect(leftOut > 0).toBe(nodes === 3);
     },
-    280_000,
   );
 });
 
@@ -285,7 +280,7 @@ describe("remove", () => {
       expect(lapses).toEqual([]);
     });
     expect(kills).toBeGreaterThan(30);
-  }, 280_000);
+  });
 
   test(
     "leaves the QDevice as it is while another node is offline, because its vote keeps the quorum",

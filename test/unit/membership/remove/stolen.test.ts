@@ -158,18 +158,14 @@ test("nodes that an interrupted run and a reboot have parted are joined again", 
 test.each([
   ["two nodes, the stolen primary online", PAIR, "pve1", "pve2"],
   ["three nodes", {}, "pve3", "pve1"],
-] as const)(
-  "a second run finishes one that was killed: %s",
-  async (_, layout, stolen, own) => {
-    const kills = await killAtEachChange(layout, async (sim, interrupted) => {
-      const loot = await prepare(sim);
-      if (stolen === "pve3") await sim.crash(stolen);
-      await interrupted(own, lockOut(stolen));
-      await sim.wait(150_000);
-      await sim.run(own, lockOut(stolen));
-      await expectLockedOut(sim, stolen, loot);
-    });
-    expect(kills).toBeGreaterThan(1);
-  },
-  600_000,
-);
+] as const)("a second run finishes one that was killed: %s", async (_, layout, stolen, own) => {
+  const kills = await killAtEachChange(layout, async (sim, interrupted) => {
+    const loot = await prepare(sim);
+    if (stolen === "pve3") await sim.crash(stolen);
+    await interrupted(own, lockOut(stolen));
+    await sim.wait(150_000);
+    await sim.run(own, lockOut(stolen));
+    await expectLockedOut(sim, stolen, loot);
+  });
+  expect(kills).toBeGreaterThan(1);
+});

@@ -126,4 +126,4 @@ test("wherever a hanging join is killed, both hosts become writable by themselve
     expect(sim.node("pve1").db.nodeNames).toEqual(["pve1"]);
   });
   expect(kills).toBeGreaterThan(50);
-}, 280_000);
+});

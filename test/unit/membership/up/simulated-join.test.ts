@@ -368,29 +368,25 @@ describe("after a kill at any change, the host needs nobody to become usable, an
     ["while pvecm succeeds", { isBlocked: false, losesPower: false }],
     ["while pvecm hangs", { isBlocked: true, losesPower: false }],
     ["with a power failure", { isBlocked: false, losesPower: true }],
-  ])(
-    "%s",
-    async (_, { isBlocked, losesPower }) => {
-      const kills = await killAtEachChange(LAYOUT, async (sim, interrupted) => {
-        const joins = await prepare(sim);
-        const host = sim.node("pve3");
-        joins.isCorosyncBlocked = isBlocked;
-        const work = upWork(sim, { joinTimeoutMs: isBlocked ? 10_000 : 30_000 });
-        await interrupted("pve3", (cluster, ui) => codeOf(work(cluster, ui)));
-        if (losesPower) await sim.crash("pve3").then(() => sim.boot("pve3"));
-        await sim.wait(150_000);
-        expect(host.canWrite).toBe(true);
-        expect(host.read(GUEST)).toBeDefined();
-        expect(host.read(KEYS)).toContain(ADMIN_KEY);
-        expect(sim.runningOn("103")).toEqual(["pve3"]);
-        joins.isCorosyncBlocked = false;
-        await runUp(sim, "pve3");
-        expectJoined(sim);
-      });
-      expect(kills).toBeGreaterThan(100);
-    },
-    280_000,
-  );
+  ])("%s", async (_, { isBlocked, losesPower }) => {
+    const kills = await killAtEachChange(LAYOUT, async (sim, interrupted) => {
+      const joins = await prepare(sim);
+      const host = sim.node("pve3");
+      joins.isCorosyncBlocked = isBlocked;
+      const work = upWork(sim, { joinTimeoutMs: isBlocked ? 10_000 : 30_000 });
+      await interrupted("pve3", (cluster, ui) => codeOf(work(cluster, ui)));
+      if (losesPower) await sim.crash("pve3").then(() => sim.boot("pve3"));
+      await sim.wait(150_000);
+      expect(host.canWrite).toBe(true);
+      expect(host.read(GUEST)).toBeDefined();
+      expect(host.read(KEYS)).toContain(ADMIN_KEY);
+      expect(sim.runningOn("103")).toEqual(["pve3"]);
+      joins.isCorosyncBlocked = false;
+      await runUp(sim, "pve3");
+      expectJoined(sim);
+    });
+    expect(kills).toBeGreaterThan(100);
+  });
 });
 
 test("a join ignores an offline device that is not a node", () =>

@@ -32,7 +32,7 @@ async function prepare(sim: Simulator) {
 }
 
 function scenario(title: string, body: (sim: Simulator) => Promise<void>, layout = LAYOUT): void {
-  test(title, () => simulate(layout, (sim) => prepare(sim).then(() => body(sim))), 60_000);
+  test(title, () => simulate(layout, (sim) => prepare(sim).then(() => body(sim))));
 }
 
 const modeOn = (sim: Simulator, node = "pve1") =>
@@ -137,24 +137,20 @@ scenario("the controller asks for all hosts, and passes the answer on", async (s
 test.each([
   ["join", false],
   ["rollback", true],
-])(
-  "a power failure during the %s does not strand the host",
-  async (_, isBlocked) => {
-    const kills = await killAtEachChange(
-      LAYOUT,
-      async (sim, interrupted) => {
-        (await prepare(sim)).isCorosyncBlocked = isBlocked;
-        const work = upWork(sim, { ...ALL, yes: true, joinTimeoutMs: isBlocked ? 10_000 : 30_000 });
-        await interrupted("pve2", (cluster, ui) => codeOf(work(cluster, ui)));
-        await losePower(sim);
-        expect([sim.runningOn("200"), sim.node("pve2").canWrite]).toEqual([["pve2"], true]);
-      },
-      process.env.TAILMOX_FAULTS ? 1 : 29,
-    );
-    expect(kills).toBeGreaterThan(2);
-  },
-  600_000,
-);
+])("a power failure during the %s does not strand the host", async (_, isBlocked) => {
+  const kills = await killAtEachChange(
+    LAYOUT,
+    async (sim, interrupted) => {
+      (await prepare(sim)).isCorosyncBlocked = isBlocked;
+      const work = upWork(sim, { ...ALL, yes: true, joinTimeoutMs: isBlocked ? 10_000 : 30_000 });
+      await interrupted("pve2", (cluster, ui) => codeOf(work(cluster, ui)));
+      await losePower(sim);
+      expect([sim.runningOn("200"), sim.node("pve2").canWrite]).toEqual([["pve2"], true]);
+    },
+    process.env.TAILMOX_FAULTS ? 1 : 29,
+  );
+  expect(kills).toBeGreaterThan(2);
+});
 
 test("undo removes the unit of a failed join", () =>
   simulate(LAYOUT, async (sim) => {

@@ -171,7 +171,7 @@ test("a guest goes back to a point with its settings and forward again, wherever
     expect(parsed(sim).settings.get("cores")).toBe("2");
   });
   expect(kills).toBeGreaterThan(8);
-}, 300_000);
+});
 
 test("at 20:10, yesterday is the point from before midnight", () =>
   withSchedule(

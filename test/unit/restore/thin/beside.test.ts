@@ -126,4 +126,4 @@ test("bringing a deleted guest back can be killed anywhere", async () => {
     expect(await nameOfKind(sim, "scheduled")).toBe(states.point);
   });
   expect(kills).toBeGreaterThan(3);
-}, 600_000);
+});

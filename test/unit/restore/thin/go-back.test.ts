@@ -152,25 +152,22 @@ it("a backup of another guest that had the VMID is not put over the present one"
 test.each([
   ["both", "local-zfs"],
   ["thin", "local-lvm"],
-] as const)(
-  "without a job, a backup is unpacked on a host with %s storage onto %s",
-  (storage, wanted) =>
-    simulate({ storage }, async (sim) => {
-      addBackupStorage(sim);
-      await sim.addGuest("100", { disks: ["local-lvm"] });
-      sim.write("100");
-      const [then] = dataOf(sim);
-      backUp(sim, "100");
-      sim.write("100");
-      const [later] = dataOf(sim);
-      const live = () => sim.node("pve1").running.get("100")?.[0]?.data;
-      const { saved } = await sim.run("pve1", restoring(await nameOfKind(sim, "backup")));
-      expect(configOf(sim).settings.get("scsi0")).toStartWith(wanted);
-      expect(live()).toEqual(then);
-      await sim.run("pve1", restoring(saved));
-      expect(live()).toEqual(later);
-    }),
-  300_000,
+] as const)("without a job, a backup is unpacked on a host with %s storage onto %s", (storage, wanted) =>
+  simulate({ storage }, async (sim) => {
+    addBackupStorage(sim);
+    await sim.addGuest("100", { disks: ["local-lvm"] });
+    sim.write("100");
+    const [then] = dataOf(sim);
+    backUp(sim, "100");
+    sim.write("100");
+    const [later] = dataOf(sim);
+    const live = () => sim.node("pve1").running.get("100")?.[0]?.data;
+    const { saved } = await sim.run("pve1", restoring(await nameOfKind(sim, "backup")));
+    expect(configOf(sim).settings.get("scsi0")).toStartWith(wanted);
+    expect(live()).toEqual(then);
+    await sim.run("pve1", restoring(saved));
+    expect(live()).toEqual(later);
+  }),
 );
 
 it("a full pool refuses the restore before the guest is stopped", async (sim) => {
@@ -232,7 +229,7 @@ test("going back to a point can be killed anywhere", async () => {
     expectKept(sim, states.now);
   });
   expect(kills).toBeGreaterThan(6);
-}, 600_000);
+});
 
 test("going to saved data on another node can be killed anywhere", async () => {
   const kills = await killAtSomeChanges(THIN, async (sim, interrupted) => {
@@ -247,7 +244,7 @@ test("going to saved data on another node can be killed anywhere", async () => {
     expectKept(sim, left);
   });
   expect(kills).toBeGreaterThan(10);
-}, 900_000);
+});
 
 test("an undo can be killed anywhere", async () => {
   const undo = failback({ guests: ["100"], node: "pve1", undo: true });
@@ -261,4 +258,4 @@ test("an undo can be killed anywhere", async () => {
     expectKept(sim, left);
   });
   expect(kills).toBeGreaterThan(10);
-}, 900_000);
+});

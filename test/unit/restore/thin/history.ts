@@ -17,7 +17,7 @@ export function it(title: string, body: (sim: Simulator) => Promise<void>): void
     await body(sim);
     expect(sim.output.filter((line) => /zfs|lvmthin:/i.test(line))).toEqual([]);
   };
-  test(title, () => simulate(THIN, play), 120_000);
+  test(title, () => simulate(THIN, play));
 }
 
 /** Guest 100 on pve1 has a scheduled point, then the snapshot "one", then a sync to pve2, and has written since. */

@@ -22,7 +22,7 @@ import { open } from "./syncing.ts";
 import { addSsd, addTwin, expectOn, JOB, replicateTo, THIN, volidsOf, write } from "./twins.ts";
 
 function it(title: string, body: (sim: Simulator) => Promise<void>): void {
-  test(title, () => simulate({ ...THIN, ...TWO_TARGETS }, body), 300_000);
+  test(title, () => simulate({ ...THIN, ...TWO_TARGETS }, body));
 }
 
 /** Its replica on pve2 is "local-lvm:vm-100-disk-0", which is also what Proxmox calls a new disk on that storage. */
@@ -46,25 +46,21 @@ async function renameAsAdvised(sim: Simulator, error: unknown): Promise<void> {
   await byHand(sim, "start", "100");
 }
 
-test(
-  "the defaults of setup protect a VM with twins",
-  () =>
-    simulate(PAIR, async (sim) => {
-      const [guest] = await loadHome(sim, {
-        storages: `${DEFAULT_STORAGES}lvmthin: ssd\n\tthinpool ssd\n\tvgname ssd\n\tnodes pve1\n`,
-        guests: {
-          100: "onboot: 1\nscsi0: local-lvm:vm-100-disk-0,size=2G\nscsi1: ssd:vm-100-disk-0,size=4G\n",
-        },
-      });
-      await acceptDefaults(sim);
-      await untilSynced(sim);
-      await sim.crash("pve1");
-      await sim.run("pve2", failover());
-      expect(sim.runningOn("100")).toEqual(["pve2"]);
-      expect(dataOf(sim).map(([first]) => first)).toEqual([...(guest?.data.values() ?? [])]);
-    }),
-  300_000,
-);
+test("the defaults of setup protect a VM with twins", () =>
+  simulate(PAIR, async (sim) => {
+    const [guest] = await loadHome(sim, {
+      storages: `${DEFAULT_STORAGES}lvmthin: ssd\n\tthinpool ssd\n\tvgname ssd\n\tnodes pve1\n`,
+      guests: {
+        100: "onboot: 1\nscsi0: local-lvm:vm-100-disk-0,size=2G\nscsi1: ssd:vm-100-disk-0,size=4G\n",
+      },
+    });
+    await acceptDefaults(sim);
+    await untilSynced(sim);
+    await sim.crash("pve1");
+    await sim.run("pve2", failover());
+    expect(sim.runningOn("100")).toEqual(["pve2"]);
+    expect(dataOf(sim).map(([first]) => first)).toEqual([...(guest?.data.values() ?? [])]);
+  }));
 
 for (const [first, second, isAddedLater] of [
   ["local-lvm", "ssd", false],
@@ -111,26 +107,22 @@ it("a migration takes along a twin that no sync has seen", async (sim) => {
 });
 
 for (const next of ["sync", "failover"])
-  test(
-    `a ${next} after a killed first sync of such a twin gives no slot the data of the other`,
-    () =>
-      killAtSomeChanges(THIN, async (sim, interrupted) => {
-        await addOnSsd(sim);
-        await addTwin(sim, "local-lvm");
-        const data = write(sim);
-        await interrupted("pve1", (cluster) => syncOnce(cluster, { guest: "100", target: "pve2", id: JOB }));
-        await sim.wait(60_000);
-        if (next === "sync") await sim.runJob(JOB);
-        await failOverFrom(sim);
-        const isOld = next === "failover" && dataOf(sim).length === 1;
-        expectOn(sim, "pve2", isOld ? [["empty"]] : data);
-        const away = write(sim);
-        await bringBack(sim);
-        await sim.run("pve3", failback());
-        expect([dataOf(sim)[0], volidsOf(sim).scsi0]).toEqual([away[0], "ssd:vm-100-disk-0"]);
-      }).then(() => undefined),
-    900_000,
-  );
+  test(`a ${next} after a killed first sync of such a twin gives no slot the data of the other`, () =>
+    killAtSomeChanges(THIN, async (sim, interrupted) => {
+      await addOnSsd(sim);
+      await addTwin(sim, "local-lvm");
+      const data = write(sim);
+      await interrupted("pve1", (cluster) => syncOnce(cluster, { guest: "100", target: "pve2", id: JOB }));
+      await sim.wait(60_000);
+      if (next === "sync") await sim.runJob(JOB);
+      await failOverFrom(sim);
+      const isOld = next === "failover" && dataOf(sim).length === 1;
+      expectOn(sim, "pve2", isOld ? [["empty"]] : data);
+      const away = write(sim);
+      await bringBack(sim);
+      await sim.run("pve3", failback());
+      expect([dataOf(sim)[0], volidsOf(sim).scsi0]).toEqual([away[0], "ssd:vm-100-disk-0"]);
+    }).then(() => undefined));
 
 for (const way of ["its return", "the advised rename"])
   it(`such a twin waits for a second replica's node that is off, until ${way}`, async (sim) => {

@@ -53,7 +53,7 @@ test("an initial sync whose node loses power at any change ends with an enabled 
     expectCurrent(sim);
     expect(await jobs(sim)).toMatchObject([{ isEnabled: true, schedule: "2:30", limitMbit: 2 }]);
   });
-}, 600_000);
+});
 
 it("an initial sync that gives way to other work needs the owner only if that goes on", async (sim) => {
   await add(sim, { replicas: [] });
@@ -196,7 +196,6 @@ test.each(["a job", "an initial sync"])(
       expect([namesOn(sim, "pve1"), namesOn(sim, "pve2"), await jobs(sim)]).toEqual([[], [], []]);
     });
   },
-  600_000,
 );
 
 it("a removal continues if one of its volumes has just been deleted", async (sim) => {

@@ -49,20 +49,15 @@ test.each(["nothing", "pve1", "pve2"])(
       expect(records(sim)).toEqual([]);
     });
   },
-  600_000,
 );
 
-test(
-  "a sync reports success only with a current replica, whichever command fails",
-  () =>
-    failEachCommand(THIN, async (sim, disturbed) => {
-      await add(sim);
-      sim.write("100");
-      if (!(await disturbed(() => sim.run("pve1", sync())))) await sim.runJob(JOB);
-      expectCurrent(sim);
-    }),
-  300_000,
-);
+test("a sync reports success only with a current replica, whichever command fails", () =>
+  failEachCommand(THIN, async (sim, disturbed) => {
+    await add(sim);
+    sim.write("100");
+    if (!(await disturbed(() => sim.run("pve1", sync())))) await sim.runJob(JOB);
+    expectCurrent(sim);
+  }));
 
 test.each([
   ["qm snapshot 100 one; qm rollback 100 one; qm start 100", "tmx tmx"],
@@ -263,7 +258,6 @@ test.each(["lists", "has forgotten"])(
       memory === "lists" ? 1 : 100,
     );
   },
-  600_000,
 );
 
 test.each([

@@ -16,7 +16,7 @@ import { restoring } from "../../restore/with-points.ts";
 import { type Churn, DAY_MS, dataOn, isCurrent, keepUp, pointsOf, rewrite } from "./lived-in.ts";
 
 const it = (title: string, guests: readonly number[], story: (sim: Simulator) => Promise<void>) =>
-  test(title, () => livedInPair({ storage: "thin", guests }, story), 600_000);
+  test(title, () => livedInPair({ storage: "thin", guests }, story));
 
 const QUIET = { 100: 0.02, 101: 0.02 };
 
@@ -142,20 +142,16 @@ it("an unusual change does not become a usual one by waiting", LARGE, async (sim
   expect([isCurrent(sim, "100"), cleanPoints().length > 0]).toEqual([false, true]);
 });
 
-test(
-  "with 40 volumes, old points leave LVM's list to new ones, and a new guest stops no other",
-  () =>
-    livedInPair({ storage: "thin", guests: [1e9, 1e9], syncMinutes: 360 }, async (sim) => {
-      // These stand for the volumes and points of some 38 other disks.
-      for (const node of sim.nodes) for (let at = 0; at < 300; at++) createLv(node, `pve/other-${at}`);
-      await keepUp(sim, 9, QUIET);
-      expect(pointsOf(sim, "100").length).toBeWithin(3, 7);
-      for (const id of ["100", "101"])
-        expect(sim.clock.now() - (pointsOf(sim, id).at(-1)?.timeMs ?? 0)).toBeLessThan(DAY_MS);
-      for (let at = 0; at < 65; at++) createLv(sim.node("pve2"), `pve/more-${at}`);
-      await addLivedInGuest(sim, "102", 1e9);
-      await keepUp(sim, 2, QUIET);
-      expect(alertsOf(sim)).toEqual([expect.stringMatching(/guest 102 .* pve on pve2 has too many volumes/)]);
-    }),
-  600_000,
-);
+test("with 40 volumes, old points leave LVM's list to new ones, and a new guest stops no other", () =>
+  livedInPair({ storage: "thin", guests: [1e9, 1e9], syncMinutes: 360 }, async (sim) => {
+    // These stand for the volumes and points of some 38 other disks.
+    for (const node of sim.nodes) for (let at = 0; at < 300; at++) createLv(node, `pve/other-${at}`);
+    await keepUp(sim, 9, QUIET);
+    expect(pointsOf(sim, "100").length).toBeWithin(3, 7);
+    for (const id of ["100", "101"])
+      expect(sim.clock.now() - (pointsOf(sim, id).at(-1)?.timeMs ?? 0)).toBeLessThan(DAY_MS);
+    for (let at = 0; at < 65; at++) createLv(sim.node("pve2"), `pve/more-${at}`);
+    await addLivedInGuest(sim, "102", 1e9);
+    await keepUp(sim, 2, QUIET);
+    expect(alertsOf(sim)).toEqual([expect.stringMatching(/guest 102 .* pve on pve2 has too many volumes/)]);
+  }));

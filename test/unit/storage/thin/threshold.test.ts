@@ -25,39 +25,32 @@ const PAIR = { storage: "thin", guests: [50e9, 38e9] } as const;
 test.each([
   ["lvm.conf", inLvmConf],
   ["a profile", inProfile],
-])(
-  "restore points stay below a threshold in %s, so that Proxmox can still create volumes",
-  (_, set) =>
-    livedInPair({ ...PAIR, beforeSetup: (sim) => set(sim, 80) }, async (sim) => {
-      await keepUp(sim, 8, { 100: 0.05, 101: 0.05 });
-      for (const node of sim.nodes) {
-        expect(fillOfPool(sim, node.name)).toBeWithin(0.7, 0.78);
-        createLv(node, "pve/vm-102-disk-0");
-      }
-      expect(pointsOf(sim, "100").length).toBeGreaterThan(2);
-      expect(alertsOf(sim)).toEqual([]);
-      await sim.crash("pve1");
-      await sim.run("pve2", failover({ acceptRisks: ["alone"] }));
-      expect([sim.runningOn("100"), sim.runningOn("101")]).toEqual([["pve2"], ["pve2"]]);
-    }),
-  300_000,
+])("restore points stay below a threshold in %s, so that Proxmox can still create volumes", (_, set) =>
+  livedInPair({ ...PAIR, beforeSetup: (sim) => set(sim, 80) }, async (sim) => {
+    await keepUp(sim, 8, { 100: 0.05, 101: 0.05 });
+    for (const node of sim.nodes) {
+      expect(fillOfPool(sim, node.name)).toBeWithin(0.7, 0.78);
+      createLv(node, "pve/vm-102-disk-0");
+    }
+    expect(pointsOf(sim, "100").length).toBeGreaterThan(2);
+    expect(alertsOf(sim)).toEqual([]);
+    await sim.crash("pve1");
+    await sim.run("pve2", failover({ acceptRisks: ["alone"] }));
+    expect([sim.runningOn("100"), sim.runningOn("101")]).toEqual([["pve2"], ["pve2"]]);
+  }),
 );
 
-test(
-  "if the guests alone pass the threshold, syncs go on, the last points stay, and an alert names the setting",
-  () =>
-    livedInPair(PAIR, async (sim) => {
-      await keepUp(sim, 2, { 100: 0.01, 101: 0.01 });
-      inProfile(sim, 60);
-      await keepUp(sim, 1, { 100: 0.01, 101: 0.01 });
-      expect(pointsOf(sim, "100")).toHaveLength(2);
-      expect(alertsOf(sim).join()).toContain("threshold = 100 in /etc/lvm/profile/grow.profile on pve2");
-      inProfile(sim, 100);
-      await passDays(sim, 1.5);
-      expect(pointsOf(sim, "100").length).toBeGreaterThan(2);
-    }),
-  300_000,
-);
+test("if the guests alone pass the threshold, syncs go on, the last points stay, and an alert names the setting", () =>
+  livedInPair(PAIR, async (sim) => {
+    await keepUp(sim, 2, { 100: 0.01, 101: 0.01 });
+    inProfile(sim, 60);
+    await keepUp(sim, 1, { 100: 0.01, 101: 0.01 });
+    expect(pointsOf(sim, "100")).toHaveLength(2);
+    expect(alertsOf(sim).join()).toContain("threshold = 100 in /etc/lvm/profile/grow.profile on pve2");
+    inProfile(sim, 100);
+    await passDays(sim, 1.5);
+    expect(pointsOf(sim, "100").length).toBeGreaterThan(2);
+  }));
 
 test.each([{ data: 0.82 }, { metadata: 0.82 }])(
   "beyond the threshold (%j), a test and a failover start a VM, and create its cloud-init drive",

@@ -39,21 +39,18 @@ describe.each([
   const AT_HOME = { [system]: `${first}:vm-100-disk-0`, [other]: `${second}:vm-100-disk-0` };
   type Data = ReturnType<typeof dataOf>;
   const it = (title: string, body: (sim: Simulator, synced: Data) => Promise<void>) =>
-    test(
-      title,
-      () =>
-        simulate(THIN, async (sim) => {
-          arrange(sim);
-          await sim.addGuest("100", { kind, disks: [first], address: "192.168.1.50" });
-          if (isAddedLater) await replicateTo(sim);
-          await addTwin(sim, second, other);
-          const synced = write(sim);
-          sim.log.length = 0;
-          await (isAddedLater ? sim.runJob(JOB) : replicateTo(sim));
-          expect([volidsOf(sim), sim.logged(/(?:qm|pct) (?:stop|shutdown)/)]).toEqual([AT_HOME, []]);
-          await body(sim, synced);
-        }),
-      300_000,
+    test(title, () =>
+      simulate(THIN, async (sim) => {
+        arrange(sim);
+        await sim.addGuest("100", { kind, disks: [first], address: "192.168.1.50" });
+        if (isAddedLater) await replicateTo(sim);
+        await addTwin(sim, second, other);
+        const synced = write(sim);
+        sim.log.length = 0;
+        await (isAddedLater ? sim.runJob(JOB) : replicateTo(sim));
+        expect([volidsOf(sim), sim.logged(/(?:qm|pct) (?:stop|shutdown)/)]).toEqual([AT_HOME, []]);
+        await body(sim, synced);
+      }),
     );
 
   it("is tested, fails over, and fails back to its own volumes", async (sim, synced) => {
