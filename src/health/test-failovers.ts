@@ -12,6 +12,7 @@ import {
   type ScheduledTests,
   TEST_UNIT,
   type TestResult,
+  waitingForTest,
 } from "../state/records/scheduled-tests.ts";
 import { NO_SCHEDULE } from "../state/settings/keys.ts";
 import type { Finding } from "./finding.ts";
@@ -38,7 +39,7 @@ export function testFailoverStatus({ members }: InspectedCluster): TestFailoverS
   const reports = failovers?.tests ?? [];
   const recent = reports.filter(({ atMs }) => Math.abs(atMs - (reports.at(-1)?.atMs ?? 0)) < ONE_TEST_MS);
   const schedule = tests && tests.nextTests.schedule !== NO_SCHEDULE ? tests.nextTests.schedule : null;
-  const { testResults = [], testQueue = [], firstTest } = tests ?? {};
+  const { testResults = [], firstTest } = tests ?? {};
   // Setup has tested the guests of a first test that were ready at once.
   const isFirst = (id: string) =>
     firstTest?.guests.includes(id) && !testResults.some(({ guest }) => guest === id);
@@ -46,7 +47,7 @@ export function testFailoverStatus({ members }: InspectedCluster): TestFailoverS
     schedule !== null && testResults.length > 0
       ? [...testResults, ...[...newestResults(recent, []).values()].filter(({ guest }) => isFirst(guest))]
       : [...newestResults(recent, testResults).values()];
-  const waiting = [...new Set([...testQueue.map(({ guest }) => guest), ...(firstTest?.awaited ?? [])])];
+  const waiting = waitingForTest(tests);
   if (schedule === null && results.length + waiting.length === 0) return null;
   const guests = results.map(({ guest, outcome, message, atMs }) => ({
     guest,
@@ -87,7 +88,7 @@ export function testFailoverFindings(facts: InspectedCluster): Finding[] {
   const results = tests.testResults.filter(({ guest }) => owners?.has(guest) !== false);
   const isUseless =
     tests.nextTests.schedule !== NO_SCHEDULE &&
-    tests.testQueue.length + (tests.firstTest?.awaited.length ?? 0) === 0 &&
+    waitingForTest(tests).length === 0 &&
     results.every(({ outcome }) => outcome === "skipped") &&
     plannedOffline(facts).length === 0;
   // The tests wait for every node that is not away on purpose.

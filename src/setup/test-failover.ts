@@ -18,7 +18,7 @@ import { agreed } from "../host/ui.ts";
 import { hasTag } from "../pve/guests/config.ts";
 import { readTestFailovers } from "../state/records/failover-file.ts";
 import { sendingMs } from "../state/records/initial-syncs.ts";
-import { NO_TEST_TAG, newestResults, TESTS_STATE } from "../state/records/scheduled-tests.ts";
+import { NO_TEST_TAG, newestResults, TESTS_STATE, waitingForTest } from "../state/records/scheduled-tests.ts";
 import { REPLICATE_RATE, REPLICATE_WINDOW } from "../state/settings/keys.ts";
 import { alertsStage } from "./alerts.ts";
 import { isInFull } from "./brief.ts";
@@ -38,15 +38,18 @@ export const testStage: Stage = {
   notes: [CLONES_ARE_ISOLATED],
   async inspect(facts, { cluster }) {
     const { ready, syncing } = sortOut(await facts.guests());
+    const tests = await cluster.state(TESTS_STATE).read();
+    const willFollow = ({ guest }: Protected) =>
+      tests?.firstTest?.guests.includes(guest) && waitingForTest(tests).includes(guest);
     const untested = await untestedAmong(cluster, ready);
-    if (untested.length > 0)
-      return { state: "missing", detail: `${named(untested)} not tested successfully` };
-    if (syncing.length > 0) {
-      const awaited = (await cluster.state(TESTS_STATE).read())?.firstTest?.awaited ?? [];
-      return syncing.every(({ guest }) => awaited.includes(guest))
-        ? { state: "waiting", detail: `follows the initial sync of ${named(syncing)}`, endsByItself: true }
-        : { state: "missing", detail: `the initial sync of ${named(syncing)} has not ended` };
-    }
+    // An initial sync may have ended since setup has left its test for later.
+    const overdue = untested.filter((guest) => !willFollow(guest));
+    if (overdue.length > 0) return { state: "missing", detail: `${named(overdue)} not tested successfully` };
+    if (!syncing.every(willFollow))
+      return { state: "missing", detail: `the initial sync of ${named(syncing)} has not ended` };
+    const later = [...untested, ...syncing];
+    if (later.length > 0)
+      return { state: "waiting", detail: `follows the initial sync of ${named(later)}`, endsByItself: true };
     if (ready.length > 0) return { state: "done", detail: `${counted(ready.length, "guest")} started` };
     const guests = await facts.guests();
     if (guests.length === 0) return { state: "not needed", detail: "there are no guests" };

@@ -139,6 +139,12 @@ const testsJson = z.object({
 });
 export type ScheduledTests = z.output<typeof testsJson>;
 
+/** The guests whose test follows by itself: those in the queue, and those that join it after their initial sync. */
+export function waitingForTest(tests: ScheduledTests | undefined): string[] {
+  const queued = tests?.testQueue.map(({ guest }) => guest) ?? [];
+  return [...new Set([...queued, ...(tests?.firstTest?.awaited ?? [])])];
+}
+
 const TESTS_FILE = "/etc/pve/tailmox-test-failovers.json";
 
 /** It exists while test failovers are scheduled. For a first test alone, its schedule is "off". */

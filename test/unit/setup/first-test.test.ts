@@ -2,6 +2,7 @@
 
 import { expect, spyOn, test } from "bun:test";
 import * as notify from "../../../src/monitor/notify.ts";
+import { QUEUE_FILE } from "../../../src/state/records/initial-syncs.ts";
 import { readStatus } from "../../../src/status/overview.ts";
 import { addLivedInGuest, setPoolSize } from "../../sim/churn.ts";
 import { Monitors } from "../../sim/monitors.ts";
@@ -89,6 +90,16 @@ test.each([
       expect(monitors.sent.filter(({ kind }) => kind === "first test")).toHaveLength(1);
     }),
 );
+
+test("the test still follows by itself if the initial sync has ended before setup's summary", () =>
+  afterSetup({ storage: "zfs" }, async (sim, monitors) => {
+    while (sim.node("pve1").read(QUEUE_FILE) !== undefined) await sim.wait(1_000);
+    expect((await stagesOf(sim, "-test-failover"))["test-failover"]).toMatchObject({
+      state: "waiting",
+      endsByItself: true,
+    });
+    expect(await passHours(sim, monitors, 1)).toMatchObject([{ level: "good" }]);
+  }));
 
 test("no test follows if the owner has not chosen it", () =>
   afterSetup({ stages: "-test-failover" }, async (sim, monitors) => {
