@@ -36,6 +36,7 @@ import { joinResults, type Plan, type Step } from "../host/step.ts";
 import { createEmptyDirectory, hasPlaceholder } from "../placement/placeholders.ts";
 import { syncNode } from "../pve/publish-address.ts";
 import { isSameReplica } from "../pve/replication/jobs.ts";
+import { afterOtherJobs } from "../pve/replication/replication.ts";
 import { type PlannedSync, planSyncs } from "../replication/plan.ts";
 import { readQueue } from "../replication/queue.ts";
 import { readFailovers } from "../state/records/failover-file.ts";
@@ -256,7 +257,7 @@ async function migrateGuest(
   const sendsFirst = initialSyncs && (!unfinished || (await cluster.guests.isRunning(source, guest)));
   const send = () =>
     unlessFull(cluster, migration, () =>
-      showingSync(migration, onProgress, () => catchUp(cluster, migration)),
+      afterOtherJobs(onProgress, () => showingSync(migration, onProgress, () => catchUp(cluster, migration))),
     );
   if (sendsFirst) await send();
   const sentMs = clock.monotonic();

@@ -4,12 +4,10 @@ import { findHindrance } from "../activity/read.ts";
 import { refuseFor } from "../activity/rules.ts";
 import type { Cluster } from "../cluster/cluster.ts";
 import { throwAll, UserError } from "../errors.ts";
-import { clock } from "../host/clock.ts";
-import { assertNotStopped } from "../host/interrupt.ts";
 import { unreached } from "../host/ssh.ts";
 import type { Step } from "../host/step.ts";
 import { findJob, jobsOf, type ReplicaId } from "../pve/replication/jobs.ts";
-import { isBehindOtherJob, RUN_MS } from "../pve/replication/replication.ts";
+import { afterOtherJobs } from "../pve/replication/replication.ts";
 import { isBeingHandedOver } from "../state/records/migration.ts";
 import { driver } from "../storage/disks.ts";
 import { assertNotHeldBack } from "../storage/replicas.ts";
@@ -62,20 +60,12 @@ export function syncStep(cluster: Cluster, replica: ReplicaId): Step {
     title: `sync guest ${guest} to ${target}`,
     usually: "tailmox status shows its progress",
     async do(_, onProgress) {
-      const startedMs = clock.monotonic();
-      for (;;) {
+      await afterOtherJobs(onProgress, async () => {
         // Much can change while the syncs before this one run.
         const { source, id } = await checkJob(cluster, replica);
-        try {
-          await driver.sync(cluster, source, id);
-          return "synced";
-        } catch (error) {
-          if (!isBehindOtherJob(error) || clock.monotonic() - startedMs > RUN_MS) throw error;
-        }
-        assertNotStopped();
-        onProgress("waiting for another job");
-        await clock.sleep(5_000);
-      }
+        await driver.sync(cluster, source, id);
+      });
+      return "synced";
     },
   };
 }

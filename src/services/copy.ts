@@ -17,6 +17,7 @@ import type { Cluster } from "../cluster/cluster.ts";
 import { unlessDamaged } from "../cluster/replicas/remembered.ts";
 import { messageOf, reasonOf, UserError } from "../errors.ts";
 import { clock } from "../host/clock.ts";
+import { BEHIND_OTHER_JOB, isBehindOtherJob, RUN_MS } from "../pve/replication/replication.ts";
 import { followSettings, rememberJob } from "../replication/auto/unattended.ts";
 import { followGuest, readChange } from "../replication/give-way.ts";
 import { flushJobs, readQueue, removeQueue, writeQueue } from "../replication/queue.ts";
@@ -117,12 +118,14 @@ function watcher(cluster: Cluster, queue: InitialSync[], active: InitialSync): M
 
 function recordError(sync: InitialSync, error: unknown): void {
   const known = error instanceof UserError ? error : undefined;
-  const what = known?.code === "E_COPY_FAILED" ? reasonOf(error) : messageOf(error);
+  const reason = known?.code === "E_COPY_FAILED" ? reasonOf(error) : messageOf(error);
+  const what = isBehindOtherJob(error) ? BEHIND_OTHER_JOB : reason;
   if (what !== sync.trouble?.what) console.error(`guest ${sync.guest}: ${reasonOf(error)}`);
   const sinceMs = sync.trouble?.sinceMs ?? clock.now();
   // A fix tells `setup` and `migrate` that waiting is of no use.
   const endsByItself =
     known?.code === "E_MEMBER_UNREACHED" ||
+    (isBehindOtherJob(error) && isRecent(sinceMs, clock.now(), RUN_MS)) ||
     (error instanceof GivingWayError && isRecent(sinceMs, clock.now(), GIVING_WAY_MS));
   const fix = endsByItself ? undefined : (known?.fix ?? "journalctl -u tailmox-copy");
   sync.trouble = { sinceMs, what, fix };

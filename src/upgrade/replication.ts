@@ -3,7 +3,7 @@ import { clock } from "../host/clock.ts";
 import { assertNotStopped } from "../host/interrupt.ts";
 import type { ClusterConfig } from "../pve/nodes.ts";
 import { jobsOf, kindOfJob } from "../pve/replication/jobs.ts";
-import { isBehindOtherJob } from "../pve/replication/replication.ts";
+import { BEHIND_OTHER_JOB, isBehindOtherJob } from "../pve/replication/replication.ts";
 import { driver } from "../storage/disks.ts";
 import type { Work } from "./context.ts";
 
@@ -53,7 +53,7 @@ export async function replicate({ cluster, waitMs, onProgress }: Work, id: strin
         });
       }
       assertNotStopped();
-      onProgress(`replication job ${id}: ${isLocked ? "waiting for another job" : "failed, retrying"}`);
+      onProgress(`replication job ${id}: ${isLocked ? BEHIND_OTHER_JOB : "failed, retrying"}`);
       await clock.sleep(10_000);
     }
   }

@@ -1,7 +1,9 @@
 import { z } from "zod";
 import { UserError } from "../../errors.ts";
 import { actionOf } from "../../host/actions.ts";
+import { clock } from "../../host/clock.ts";
 import type { Argv, Host, Reader, Writer } from "../../host/host.ts";
+import { assertNotStopped } from "../../host/interrupt.ts";
 import { parseJson } from "../../host/json.ts";
 import { readJsonEntry } from "../../host/json-entry.ts";
 import { type RunResult, waitFor } from "../../host/run.ts";
@@ -239,6 +241,26 @@ export function openReplication(nodes: Nodes): Replication {
 /** Whether `run` has given up on a lock of Proxmox, which runs one job of a node at a time. */
 export function isBehindOtherJob(error: unknown): boolean {
   return error instanceof UserError && /can't lock file/.test(error.likely);
+}
+
+export const BEHIND_OTHER_JOB = "waiting for another job";
+
+/** Repeats `work` until its job has had its turn. That can take hours, so it is not for a guest that is down. */
+export async function afterOtherJobs(
+  onProgress: (message: string) => void,
+  work: () => Promise<void>,
+): Promise<void> {
+  const startedMs = clock.monotonic();
+  for (;;) {
+    try {
+      return await work();
+    } catch (error) {
+      if (!isBehindOtherJob(error) || clock.monotonic() - startedMs > RUN_MS) throw error;
+    }
+    assertNotStopped();
+    onProgress(BEHIND_OTHER_JOB);
+    await clock.sleep(5_000);
+  }
 }
 
 /** The options of `pvesr update` for these settings. Proxmox counts the rate in MB/s. */

@@ -107,6 +107,17 @@ export function handOverJobs(source: SimNode, target: SimNode, guest: string): v
 /** The guests for which a node holds the lock of replication runs and migrations. */
 const lockedGuests = () => new Set<string>();
 
+/** Another job of the node runs for this long, so that `pvesr run` gives up on Proxmox's lock. */
+export function runOtherJob({ name, world }: SimNode, ms: number): void {
+  const endMs = world.clock.monotonic() + ms;
+  const stderr = "trying to acquire lock...\ncan't lock file '/var/lock/pvesr.lck' - got timeout";
+  world.interceptors.push((line) =>
+    line.startsWith(`${name}: `) && line.includes("pvesr run") && world.clock.monotonic() < endMs
+      ? { exitCode: 4, stderr }
+      : undefined,
+  );
+}
+
 export function isLocked(node: SimNode, guest: string): boolean {
   return node.remember(lockedGuests).has(guest);
 }

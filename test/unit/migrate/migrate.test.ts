@@ -1,6 +1,6 @@
 import { describe, expect } from "bun:test";
 import { moveConfig, startGuest } from "../../sim/programs/guests.ts";
-import { JOBS } from "../../sim/programs/replication.ts";
+import { JOBS, runOtherJob } from "../../sim/programs/replication.ts";
 import { POOL } from "../../sim/programs/zfs.ts";
 import type { Simulator } from "../../sim/simulator.ts";
 import { cannotStartOn, editConfig, migrate, scenario, shutsDownSlowly, stateOf } from "./simulated.ts";
@@ -42,6 +42,15 @@ describe.each([
       expect(await migrate(sim)).toEqual([]);
     },
   );
+
+  scenario("keeps running until Proxmox has ended the job of another guest", { kind }, async (sim) => {
+    runOtherJob(sim.node("pve1"), 600_000);
+    const migrated = migrate(sim);
+    await sim.wait(590_000);
+    expect(stateOf(sim)).toBe("running on pve1");
+    await migrated;
+    expect(stateOf(sim)).toBe("running on pve2");
+  });
 
   scenario("stays off if it was off before", { kind, running: false }, async (sim) => {
     expect([await migrate(sim), stateOf(sim)]).toEqual([["migrated to pve2"], "off on pve2"]);

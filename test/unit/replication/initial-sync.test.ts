@@ -1,9 +1,10 @@
 import { describe, expect, test } from "bun:test";
 import { enqueue } from "../../../src/replication/queue.ts";
 import { importSeed } from "../../../src/replication/replicate.ts";
+import { initialSyncs } from "../../../src/state/records/initial-syncs.ts";
 import { pointSnapshot } from "../../../src/storage-tools/zfs/names.ts";
 import { MASTER_CONF } from "../../sim/database.ts";
-import { JOBS } from "../../sim/programs/replication.ts";
+import { JOBS, runOtherJob } from "../../sim/programs/replication.ts";
 import { stopUnit } from "../../sim/programs/systemd.ts";
 import { takeSnapshot } from "../../sim/programs/zfs.ts";
 import { killAtEachChange, type Simulator, simulate } from "../../sim/simulator.ts";
@@ -56,6 +57,20 @@ const ENCRYPTED = `${DISK}\t0\t0\t0\t0\t-\tavailable\t-\n`;
 const THICK = `${DISK}\t900000\t0\t0\t900000\t-\t-\t-\n`;
 
 describe("the initial sync", () => {
+  test(
+    "needs nothing from the owner while Proxmox runs the job of another guest",
+    withGuest(async (sim) => {
+      runOtherJob(sim.node("pve1"), 900_000);
+      await sim.run("pve3", replicate());
+      await sim.wait(600_000);
+      expect(initialSyncs(queueText(sim) ?? "", sim.clock.now())).toMatchObject([
+        { words: expect.stringMatching(/: waiting for another job$/), fix: null },
+      ]);
+      await untilSynced(sim);
+      expectReplicated(sim);
+    }),
+  );
+
   test(
     "sends the disk, hands it over to a job with the requested settings, and leaves nothing behind",
     withGuest(async (sim) => {

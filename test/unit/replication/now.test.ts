@@ -1,6 +1,7 @@
 /** `tailmox replicate --now` */
 
 import { expect, test } from "bun:test";
+import { runOtherJob } from "../../sim/programs/replication.ts";
 import { simulate } from "../../sim/simulator.ts";
 import { limitUplinks } from "../../sim/uplink.ts";
 import { layoutOf, manyFiles, Owner, onBoth, onThin, onThreeSites, PHOTOS } from "../directories/owner.ts";
@@ -92,11 +93,7 @@ function onZfs(title: string, story: (owner: Owner) => Promise<void>): void {
 onZfs("it waits while Proxmox runs another job", async (owner) => {
   await owner.sim.addGuest("100", { replicas });
   const write = owner.sim.write("100");
-  let refusals = 2;
-  const stderr = "can't lock file '/var/lock/pvesr.lck' - got timeout";
-  owner.sim.interceptors.push((line) =>
-    line.includes("pvesr run") && refusals-- > 0 ? { exitCode: 4, stderr } : undefined,
-  );
+  runOtherJob(owner.sim.node("pve1"), 600_000);
   expect(await owner.type("replicate --now 100")).not.toContain("ERROR");
   expect(has(owner, "pve2", write)).toBe(true);
 });
