@@ -2,7 +2,7 @@ import { readFile } from "node:fs/promises";
 import { join } from "node:path";
 import { UserError } from "../src/errors.ts";
 import { type RunResult, run } from "../src/host/run.ts";
-import { cacheDir, projectDir } from "./paths.ts";
+import { goModulesDir, projectDir, userCacheDir } from "./paths.ts";
 
 /** The lab's one Go module: lab/go.mod pins all versions. */
 export const labModule = join(projectDir, "lab");
@@ -33,8 +33,8 @@ export function go(argv: readonly string[], { cgo }: GoOptions = {}): Promise<Ru
 }
 
 const goEnvironment = {
-  GOMODCACHE: join(cacheDir, "go", "mod"),
-  GOCACHE: join(cacheDir, "go", "build"),
+  GOMODCACHE: goModulesDir,
+  GOCACHE: join(userCacheDir, "go", "build"),
   GOFLAGS: [
     "-modcacherw",
     "-trimpath",

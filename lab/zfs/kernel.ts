@@ -1,6 +1,5 @@
 import { existsSync } from "node:fs";
 import { copyFile, rename } from "node:fs/promises";
-import { homedir } from "node:os";
 import { join } from "node:path";
 import { runOk } from "../../scripts/run-ok.ts";
 import { UserError } from "../../src/errors.ts";
@@ -10,6 +9,7 @@ import { fileDigest } from "../images/file-digest.ts";
 import { withLock } from "../images/lock.ts";
 import { recipeDigest } from "../images/recipe.ts";
 import { requireSpace } from "../images/space.ts";
+import { userCacheDir } from "../paths.ts";
 
 const BUILD_ROOT = {
   suite: "trixie",
@@ -24,11 +24,9 @@ const SOURCES = ["build.sh", "kernel.config"];
 
 const LONGEST_MS = 60 * 60_000;
 
-/** Outside of the checkout, so that a fresh clone does not pay for it again. */
 export function kernelDir(): string {
   const sources = SOURCES.map((name) => fileDigest(join(import.meta.dir, name)));
-  const cache = process.env.XDG_CACHE_HOME || join(homedir(), ".cache");
-  return join(cache, "tailmox", `zfs-${recipeDigest({ BUILD_ROOT, sources })}`);
+  return join(userCacheDir, `zfs-${recipeDigest({ BUILD_ROOT, sources })}`);
 }
 
 /**

@@ -2,7 +2,7 @@ import { exists, readdir } from "node:fs/promises";
 import { join } from "node:path";
 import { z } from "zod";
 import { goBuild } from "../../../lab/go-build.ts";
-import { cacheDir, projectDir } from "../../../lab/paths.ts";
+import { goModulesDir, projectDir } from "../../../lab/paths.ts";
 import { moduleVersion } from "../../../lab/tailnet/programs.ts";
 
 /** A policy that Tailscale's hosted service was given once, and what it made of it. */
@@ -32,7 +32,7 @@ export interface FilterRule {
 /** headscale's source holds what the hosted service answered to hundreds of policies: these are read from there. */
 export async function recordings(kind: "acl" | "grant" | "policytest" | "nodeattrs"): Promise<Recording[]> {
   const version = moduleVersion(await Bun.file(join(projectDir, "lab/go.mod")).text(), MODULE);
-  const source = join(cacheDir, `go/mod/${MODULE}@v${version}`);
+  const source = join(goModulesDir, `${MODULE}@v${version}`);
   // The programs may be there from an earlier build without the sources they came from.
   if (!(await exists(source))) await goBuild(["-o", "/dev/null", `${MODULE}/hscontrol/policy/v2`]);
   const folder = join(source, `hscontrol/policy/v2/testdata/${kind}_results`);
