@@ -74,7 +74,7 @@ async function backUp(lab: Fixture, host: string, word: string): Promise<string>
     host,
     `inside ${FILES} 'echo ${word} >/word'; vzdump ${FILES} '${options.join("' '")}' 2>&1`,
   );
-  return /vzdump-lxc-[\w-]+\.tar\.gz/.exec(log)?.[0] ?? "none";
+  return /creating vzdump archive '.*\/(.+)'/.exec(log)?.[1] ?? "none";
 }
 
 /** The first run of the timer may only record what has changed. */
