@@ -201,7 +201,10 @@ async function loseHome(hosts: DefaultHosts): Promise<void> {
   await show(hosts, "second", `tailmox failover pve ${RISKS} missing-data`);
   await expectData(hosts, "second", AT_HOME);
   const volumes = [`${THIN} mp0`, ...[...AT_HOME, ON_ZFS].map((id) => `${id} rootfs`)];
-  expect(await placesOn(hosts, "second")).toEqual(volumes.map((volume) => `${volume} local-zfs`));
+  const placeholder = `${THIN} mp1 /mnt/tailmox-directories/empty,mp=/media,replicate=0,ro=1,shared=1`;
+  expect(await placesOn(hosts, "second")).toEqual(
+    [placeholder, ...volumes.map((volume) => `${volume} local-zfs`)].sort(),
+  );
   await write(hosts, "second", AT_HOME, "away");
 }
 
