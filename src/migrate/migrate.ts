@@ -255,9 +255,11 @@ async function migrateGuest(
   }
   // For a guest that is off already, a separate sync would only prolong the downtime.
   const sendsFirst = initialSyncs && (!unfinished || (await cluster.guests.isRunning(source, guest)));
+  const sync = () => showingSync(migration, onProgress, () => catchUp(cluster, migration));
+  // A guest with directories may be off already, because another guest shares them. It must not stay off for hours.
   const send = () =>
     unlessFull(cluster, migration, () =>
-      afterOtherJobs(onProgress, () => showingSync(migration, onProgress, () => catchUp(cluster, migration))),
+      migration.directories?.length ? sync() : afterOtherJobs(onProgress, sync),
     );
   if (sendsFirst) await send();
   const sentMs = clock.monotonic();
