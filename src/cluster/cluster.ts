@@ -76,27 +76,36 @@ export function openCluster(here: Host): Cluster {
 }
 
 /**
- * The same cluster for one report, which asks each node for a file or a command only once. Each further question to another
- * node would cost two round trips. It must not be used to wait for anything, or to decide about a change.
+ * The same cluster for one report or plan, which asks each node for a file or a command only once. Each further question to
+ * another node would cost two round trips. Until it is disposed of, it must not be used to wait for anything, or to check
+ * the state before a change. After that, it and its nodes ask anew each time.
  */
-export function withSharedAnswers({ here }: Cluster): Cluster {
+export function withSharedAnswers({ here }: Cluster): Cluster & Disposable {
+  let isOver = false;
   const texts = new Map<string, Promise<string | undefined>>();
   const results = new Map<string, Promise<RunResult>>();
   const share = (host: Host): Host => ({
     ...host,
     ssh: (login) => share(host.ssh(login)),
     text(path) {
-      if (host === here) return host.text(path);
+      if (isOver || host === here) return host.text(path);
       // After this file, `readPveFile` reads a missing one again, to prove that /etc/pve was mounted.
       if (path === "/etc/pve/.vmlist") texts.clear();
       return texts.getOrInsertComputed(`${host.name} ${path}`, () => host.text(path));
     },
-    run: (argv, options) =>
-      results.getOrInsertComputed(JSON.stringify([host.name, argv, options?.input]), () =>
-        host.run(argv, options),
-      ),
+    run(argv, options) {
+      const ask = () => host.run(argv, options);
+      return isOver
+        ? ask()
+        : results.getOrInsertComputed(JSON.stringify([host.name, argv, options?.input]), ask);
+    },
   });
-  return openCluster(share(here));
+  return {
+    ...openCluster(share(here)),
+    [Symbol.dispose]() {
+      isOver = true;
+    },
+  };
 }
 
 /** The same cluster, in which `around` makes each change on any node, or refuses it by throwing. */

@@ -40,6 +40,7 @@ import { driver } from "../storage/disks.ts";
 import { demote, isCurrent } from "../storage/thin/handover.ts";
 import { removeOldCloudInit } from "./cloud-init.ts";
 import type { Migration } from "./plan.ts";
+import { mayRun } from "./shutdown.ts";
 
 /** Throws if the guest stays on the source, or if it has moved but step 5 has failed. `startsFirst` leaves that to the caller. */
 export async function handOver(cluster: Cluster, migration: Migration, startsFirst = false): Promise<void> {
@@ -80,8 +81,8 @@ async function changeOwner(cluster: Cluster, { guest: planned, source, target }:
   if (snapshots.length > 0) await saveConfig(cluster.here, { guest: guest.id, takenMs }, text);
   // The sync may have recorded aliases.
   const isUnchanged = async () => isCurrent(await cluster.config(), guest, source, target);
-  const [runs, isEqual] = await Promise.all([guests.isRunning(source, guest), isUnchanged()]);
-  if (runs || !isEqual) throw changed(guest, WRITTEN);
+  const [hasProcess, isEqual] = await Promise.all([mayRun(source, guest.id), isUnchanged()]);
+  if (!isEqual || (hasProcess && (await guests.isRunning(source, guest)))) throw changed(guest, WRITTEN);
   await guests.reassign(target, guest, (present) => {
     if (present !== text) throw changed(guest, "its configuration was edited after the last sync");
     return withoutSnapshots(text, snapshots);

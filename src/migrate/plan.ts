@@ -1,7 +1,7 @@
 import { type Activity, activitiesOf } from "../activity/activity.ts";
 import { findHindrance, readActivityFacts } from "../activity/read.ts";
 import { hindranceTo, refuseFor } from "../activity/rules.ts";
-import type { Cluster } from "../cluster/cluster.ts";
+import { type Cluster, withSharedAnswers } from "../cluster/cluster.ts";
 import { readClusterFacts } from "../cluster/guests/cluster-facts.ts";
 import type { Places } from "../cluster/guests/former-storages.ts";
 import { leftOutOn } from "../cluster/guests/left-out.ts";
@@ -12,10 +12,12 @@ import { obstacleOf, summaryOf, throwAll, UserError } from "../errors.ts";
 import { longTime, size } from "../format.ts";
 import type { Host } from "../host/host.ts";
 import { mapPerNode } from "../host/limit.ts";
+import { concurrently } from "../host/run.ts";
 import type { Step, StepResult } from "../host/step.ts";
 import type { Left } from "../placement/assess.ts";
 import { isSet } from "../pve/guests/config.ts";
 import { byBootOrder, type GuestSetup, readSetups } from "../pve/guests/guest.ts";
+import { readGuestProcesses } from "../pve/guests/processes.ts";
 import { isAvailableOn } from "../pve/guests/storage.ts";
 import { addressOf, type ClusterConfig, type PveNode } from "../pve/nodes.ts";
 import { readAdjustments } from "../state/records/adjustments.ts";
@@ -98,9 +100,11 @@ type Refused = Left & { readonly error: UserError };
  * migration is unfinished, or if it has settings to restore there. Throws E_MOVE or one of the E_COPY_ errors; with "all", such guests are returned as `left`.
  */
 export async function findMigrations(
-  cluster: Cluster,
+  given: Cluster,
   request: MigrationRequest,
 ): Promise<{ migrations: Migration[]; left: Refused[] }> {
+  // Most questions to the two nodes are the same for each guest.
+  using cluster = withSharedAnswers(given);
   const { guests, from } = request;
   const config = await cluster.config();
   for (const name of [request.target, from ?? request.target]) addressOf(config, name);
@@ -184,19 +188,23 @@ export async function findMigrations(
   return { migrations: withGroupsTogether(migrations.filter((one) => !split.has(one))), left };
 }
 
-/** Asks about several guests at once, because each answer takes a start of Perl. `findMigration` reports what fails here. */
+/**
+ * Proxmox is asked only about the guests without a process, and about several at once, because each of its answers takes a
+ * start of Perl. `findMigration` reports what fails here.
+ */
 async function readRunning(cluster: Cluster, guests: readonly GuestSetup[]): Promise<Map<string, boolean>> {
   const running = new Map<string, boolean>();
-  const read = async (guest: GuestSetup) => {
-    if (await cluster.isOnline(guest.home))
-      running.set(guest.id, await cluster.guests.isRunning(await cluster.node(guest.home), guest));
+  const readOn = async (home: string, own: readonly GuestSetup[]) => {
+    if (!(await cluster.isOnline(home))) return;
+    const node = await cluster.node(home);
+    const started = (await readGuestProcesses(node)).flatMap(({ id, owner }) => (owner === home ? id : []));
+    await mapPerNode(own, async (guest) => {
+      running.set(guest.id, started.includes(guest.id) || (await cluster.guests.isRunning(node, guest)));
+    });
   };
-  if (guests.length > 1)
-    await mapPerNode(
-      guests,
-      (guest) => obstacleOf(() => read(guest)),
-      ({ home }) => home,
-    );
+  await concurrently([...Map.groupBy(guests, ({ home }) => home)], ([home, own]) =>
+    obstacleOf(() => readOn(home, own)),
+  );
   return running;
 }
 

@@ -4,7 +4,7 @@ import { readAllVersions, readVersions } from "../versions/list.ts";
 
 /** Reads the points of one guest or of all, for the list. It measures their space while Proxmox lists the backups. */
 export async function readPointList(given: Cluster, guest: string | undefined, withCosts: boolean) {
-  const cluster = withSharedAnswers(given);
+  using cluster = withSharedAnswers(given);
   const wanted = guest === undefined ? undefined : [guest];
   const onDisks = readVersions(cluster, wanted);
   const [found, costs] = await Promise.all([

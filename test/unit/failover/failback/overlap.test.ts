@@ -56,7 +56,7 @@ function watch(sim: Simulator, ids: readonly string[]) {
   return { events, mostOff, expectHome };
 }
 
-it("three guests move at a time, and Proxmox is asked three times for the state of each", async (sim) => {
+it("three guests move at a time, and Proxmox is asked once for the state of each", async (sim) => {
   const ids = await failedOver(sim, Array(7).fill({}));
   const { mostOff, expectHome } = watch(sim, ids);
   const programs: string[] = [];
@@ -71,7 +71,7 @@ it("three guests move at a time, and Proxmox is asked three times for the state 
   expectHome();
   expect(mostOff()).toBe(3);
   const counts = [...Map.groupBy(programs, String)].map(([name, all]) => [name, all.length / ids.length]);
-  expect(Object.fromEntries(counts)).toEqual({ "pct status": 3, "pct shutdown": 1, "pct start": 1 });
+  expect(Object.fromEntries(counts)).toEqual({ "pct status": 1, "pct shutdown": 1, "pct start": 1 });
   expect(sim.output.flatMap((line) => /^guest (\d+): running/.exec(line)?.[1] ?? [])).toEqual(ids);
 });
 
