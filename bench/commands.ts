@@ -7,9 +7,10 @@ import { median } from "../lab/measure.ts";
 import { loadLab } from "../lab/store.ts";
 import { alignColumns } from "../src/format.ts";
 import { MONITOR_PORT } from "../src/health/dashboard-address.ts";
+import { QUEUE_FILE } from "../src/state/records/initial-syncs.ts";
 import { type DefaultHosts, type HostName, prepareDefaultHosts } from "../test/real/default-hosts.ts";
 import { bringBack, cutPower, HELPERS } from "../test/real/on-default-hosts.ts";
-import { setUpWithEnter } from "../test/real/setup-with-enter.ts";
+import { typeSetup } from "../test/real/setup-with-enter.ts";
 import { CONTAINER_TEMPLATE } from "../test/real/writing-guests.ts";
 import { type Fixture, fixtureOf } from "../test/scenarios/fixture.ts";
 
@@ -107,9 +108,11 @@ async function* timeAll(hosts: DefaultHosts, guests: readonly number[]): AsyncGe
 
   const sinceMs = performance.now();
   const secondsSince = () => (performance.now() - sinceMs) / 1000;
-  await setUpWithEnter(hosts);
+  // It would follow the syncs in the background, and disturb the other measurements.
+  await typeSetup(hosts, "--skip test-failover");
   yield { what: "setup on both hosts", seconds: secondsSince() };
   const isProtected = `[[ $(tailmox status) = *"All ${guests.length} guests are protected"* ]]`;
+  await sh(lab, "first", `while [ -e ${QUEUE_FILE} ]; do [ $SECONDS -lt 3600 ]; sleep 1; done`);
   await sh(lab, "first", `until ${isProtected}; do [ $SECONDS -lt 1800 ]; sleep 10; done`);
   yield { what: "setup, until all are protected", seconds: secondsSince() };
 
@@ -134,6 +137,13 @@ async function* timeAll(hosts: DefaultHosts, guests: readonly number[]): AsyncGe
   yield { what: "failback of 0.6 MB for each guest", seconds, baseline: startAll };
   yield { what: "a guest's downtime in it, median", seconds: median(down) ?? 0, baseline: restart };
   yield { what: "a guest's downtime in it, longest", seconds: Math.max(...down), baseline: restart };
+
+  // Three guests at once share the lab's two cores, and its one kernel for all volumes.
+  await time(lab, "first", `tailmox migrate ${FIRST_GUEST} pve2 --yes`);
+  const [alone = 0] = await downtimes(lab, "second", [FIRST_GUEST], () =>
+    time(lab, "second", `tailmox migrate ${FIRST_GUEST} pve --yes`),
+  );
+  yield { what: "a guest's downtime when it moves alone", seconds: alone, baseline: restart };
 
   await sh(lab, "first", `settle pct snapshot ${FIRST_GUEST} own`);
   const restore = `tailmox restore ${FIRST_GUEST} own --yes`;

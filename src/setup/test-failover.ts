@@ -25,7 +25,7 @@ import { isInFull } from "./brief.ts";
 import { needsOwner, slowestRate } from "./replication.ts";
 import { type Facts, type Protected, readFacts, type Setup, type Stage } from "./stage.ts";
 
-/** Setup waits for initial syncs that are expected to end within this time. */
+/** A script waits for initial syncs that are expected to end within this time, so that its exit code covers the test. */
 const SYNC_MS = 600_000;
 
 export const testStage: Stage = {
@@ -58,8 +58,8 @@ export const testStage: Stage = {
       : { state: "waiting", detail: "no guest to test has a replica or a backup" };
   },
   async run(setup, before) {
-    const { cluster, options, ui } = setup;
-    const facts = options.dryRun ? before : await afterSyncs(setup, before);
+    const { cluster, options, ui, guide } = setup;
+    const facts = options.dryRun || guide ? before : await afterSyncs(setup, before);
     const all = await facts.guests();
     const mapping = all.filter(({ setup }) => setup.settings.has("lxc.idmap"));
     if (mapping.length > 0)

@@ -77,8 +77,8 @@ export async function setUp(hosts: DefaultHosts): Promise<void> {
 
   const { second, asked } = await setUpWithEnter(hosts);
 
-  expect(second).toContain('The setup of "tailmox" (pve, pve2) is complete');
-  expect(second).toMatch(/test-failover +done +4 guests started/);
+  expect(second).toMatch(/finishes\s+by\s+itself/);
+  expect(await sh(hosts, "first", "tailmox status")).toMatch(/Last test failover: .*, 4 of 4 guests started/);
   expect(asked.length).toBeLessThanOrEqual(14);
   const told = await hosts.lab.sh("hooks", "cat /root/told");
   for (const node of ["pve", "pve2"]) expect(told).toContain(`"Test of the tailmox monitor on ${node}"`);

@@ -11,6 +11,7 @@ import { type DefaultHosts, HOSTS, prepareDefaultHosts } from "../real/default-h
 import { scriptFile } from "../real/linux-guests.ts";
 import { busyBoxIn } from "../real/writing-guests.ts";
 import { untilSaved } from "../scenarios/failovers.ts";
+import { untilFirstTest } from "../scenarios/first-test.ts";
 import type { Fixture } from "../scenarios/fixture.ts";
 import { until, untilWritable } from "../scenarios/lan-site.ts";
 import { AT_HOME, AT_PARENTS, expectBelongings, runBackupJobs, STARTED_BY_HAND } from "./belongings.ts";
@@ -71,6 +72,8 @@ export const ACTIONS: Readonly<Record<string, (hosts: DefaultHosts) => Promise<u
 
   "the test message has arrived": ({ lab }) =>
     lab.sh("hooks", "grep 'Test of the tailmox monitor' /root/told"),
+
+  "the test failover has followed the initial syncs": ({ lab }) => untilFirstTest(lab, HOSTS),
 
   async "each node writes 1 MB to /etc/pve, and the other reads it"({ lab }) {
     for (const [writer, reader] of [HOSTS, ["second", "first"]] as const) {

@@ -4,6 +4,7 @@ import { loginServer } from "../../lab/tailnet/login-server.ts";
 import { readPolicy } from "../../lab/tailnet/policy.ts";
 import { saveShownPolicy } from "../manual/tailnet.ts";
 import { runOnTerminal } from "../manual/terminal.ts";
+import { untilFirstTest } from "../scenarios/first-test.ts";
 import { type DefaultHosts, HOSTS, tagHost } from "./default-hosts.ts";
 
 const [CTRL_C, CTRL_D, ENTER] = ["\x03", "\x04", "\r"];
@@ -32,8 +33,17 @@ export async function answerWithEnter(
   return question.includes("Root password") ? lab.host("first").password + ENTER : CTRL_C;
 }
 
-/** Runs install.sh and `tailmox setup` on both hosts. Returns the second host's screen, and all questions. */
+/** Like `typeSetup`, and then waits for the test failover, if that follows an initial sync. */
 export async function setUpWithEnter(hosts: DefaultHosts) {
+  // The VM is emulated.
+  const typed = await typeSetup(hosts, "--boot-timeout 10m");
+  if (/test-failover +waiting +follows/.test(typed.second))
+    console.log(await untilFirstTest(hosts.lab, HOSTS));
+  return typed;
+}
+
+/** Runs install.sh and `tailmox setup` on both hosts. Returns the second host's screen, and all questions. */
+export async function typeSetup(hosts: DefaultHosts, secondOptions: string) {
   const { lab, install } = hosts;
   const asked: string[] = [];
 
@@ -53,6 +63,5 @@ export async function setUpWithEnter(hosts: DefaultHosts) {
   const first = await type("first", `tailmox setup ${server}`);
   const [next = ""] = /tailmox setup --join .*$/.exec(first) ?? [];
   expect(next).toContain(server);
-  // The VM is emulated.
-  return { second: await type("second", `${next} --boot-timeout 10m`), asked };
+  return { second: await type("second", `${next} ${secondOptions}`), asked };
 }

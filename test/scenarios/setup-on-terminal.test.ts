@@ -24,6 +24,7 @@ import {
   succeeds,
   untilSaved,
 } from "./failovers.ts";
+import { untilFirstTest } from "./first-test.ts";
 import { type Fixture, fixtureOf, STARTABLE } from "./fixture.ts";
 import { until, untilWritable } from "./lan-site.ts";
 import { BOTH, DATA } from "./replicas.ts";
@@ -68,7 +69,10 @@ describeLab("setup on a terminal, with ZFS, a QDevice and every stage", () => {
     await typeSetup("pve1", "");
     const screen = await typeSetup("pve2", "--join pve1");
 
-    expect(screen).toMatch(/qdevice +done.*guest-network +done.*test-failover +done/s);
+    expect(screen).toMatch(/qdevice +done.*guest-network +done.*test-failover +waiting/s);
+    expect(await untilFirstTest(lab, ["pve1", "pve2"])).toMatch(
+      /Last test failover: .*, (\d+) of \1 guests? started/,
+    );
     expect(screen).not.toContain(WEBHOOK_PATH);
     expect(await lab.sh("witness", "cat /root/told")).toContain("Test of the tailmox monitor");
     await removeAllowAll(lab);

@@ -42,7 +42,7 @@ test("the second host of a lived-in home prints about 150 lines, with every dang
   const { screen, text, log, asked, outcome } = await joinLivedInHome();
   const lines = screen.trimEnd().split("\n");
 
-  expect(outcome).toBe("complete");
+  expect([outcome, text.includes("finishes by itself")]).toEqual(["incomplete", true]);
   expect(lines.length).toBeLessThanOrEqual(160);
   // On a terminal, each question leaves about three more lines.
   expect(asked.length).toBeLessThanOrEqual(9);
@@ -62,7 +62,7 @@ test("the second host of a lived-in home prints about 150 lines, with every dang
     "is advertised on the tailnet",
     "all network checks passed",
     "scheduled-tests done",
-    "test-failover done",
+    "test-failover waiting",
   ])
     expect([once, text.split(once).length - 1]).toEqual([once, 1]);
   expect(text).not.toMatch(/\d of \d+ (?:settings|nodes):/);

@@ -39,11 +39,11 @@ test("two hosts with one name, one VMID and a user's login need at most a dozen 
     giveName(other, "pve1");
     const second = await typeSetup(sim, other, guide, { join: "pve1" });
 
-    expect([first.outcome, second.outcome]).toEqual(["needs another node", "complete"]);
+    expect([first.outcome, second.outcome]).toEqual(["needs another node", "incomplete"]);
     expect(asked.length).toBeLessThanOrEqual(12);
     expect([sim.runningOn("100"), sim.runningOn("101")]).toEqual([["pve1"], ["pve2"]]);
     expect(second.screen).toMatch(/Can be protected by a replica.*Verify +ok/s);
-    expect(second.screen).toMatch(/primary-site +done +site1 .*test-failover +done +2 guests started/s);
+    expect(second.screen).toMatch(/primary-site +done +site1 .*test-failover +waiting +follows/s);
     expect(second.screen).toContain("make the site of pve1 the primary site");
     expect(second.screen).toMatch(/If pve1 fails:\n +ssh root@100.64.0.2 /);
     expect(second.screen).not.toMatch(/help zfs|On ZFS/);
@@ -60,6 +60,7 @@ test("two hosts with one name, one VMID and a user's login need at most a dozen 
       expect(log).toContain("install tailmox-protect.service");
     }
 
+    for (let round = 0; round < 4; round++) await sim.wait(300_000).then(() => sim.applySettings());
     const status = await sim.run("pve1", (cluster) => readStatus(cluster, 0));
     expect(JSON.stringify(status)).not.toContain("gets no restore points");
     expect(JSON.stringify(status.cluster).match(/"outcome":"passed"/g)).toHaveLength(2);
