@@ -302,7 +302,7 @@ function closing(
     lines: [
       "",
       ...wrap(`The setup of "${name}" (${members.map((one) => one.name).join(", ")}) ${verdict}.`, "", ""),
-      ...overviewLines(stages.filter((one) => open.includes(one) || !Bun.deepEquals(one, shown.get(one.id)))),
+      ...overviewLines(stages.filter((one) => !Bun.deepEquals(one, shown.get(one.id)))),
       ...laterTestLines(stages),
       "",
       ...lines,

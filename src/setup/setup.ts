@@ -199,8 +199,8 @@ async function runIfMissing(
   if (given.options.dryRun) return before;
   const facts = await readFacts(given.cluster);
   const report = await reportOf(stage, facts, given, true);
-  // What has failed or is still missing is listed at the end.
-  if (["done", "not needed", "waiting"].includes(report.state) && !results.failures.has(stage.id)) {
+  // What has failed, is waiting or is still missing is listed at the end.
+  if (["done", "not needed"].includes(report.state) && !results.failures.has(stage.id)) {
     given.say(...overviewLines([report]));
     results.shown.set(stage.id, report);
   }

@@ -77,7 +77,7 @@ export async function setUp(hosts: DefaultHosts): Promise<void> {
 
   const { second, asked } = await setUpWithEnter(hosts);
 
-  expect(second).toMatch(/finishes\s+by\s+itself/);
+  expect(second).toMatch(/The setup of "tailmox" \(pve, pve2\) (?:finishes by itself|is complete)/);
   expect(await sh(hosts, "first", "tailmox status")).toMatch(/Last test failover: .*, 4 of 4 guests started/);
   expect(asked.length).toBeLessThanOrEqual(14);
   const told = await hosts.lab.sh("hooks", "cat /root/told");

@@ -69,7 +69,7 @@ describeLab("setup on a terminal, with ZFS, a QDevice and every stage", () => {
     await typeSetup("pve1", "");
     const screen = await typeSetup("pve2", "--join pve1");
 
-    expect(screen).toMatch(/qdevice +done.*guest-network +done.*test-failover +waiting/s);
+    expect(screen).toMatch(/qdevice +done.*guest-network +done.*test-failover +(?:waiting|done)/s);
     expect(await untilFirstTest(lab, ["pve1", "pve2"])).toMatch(
       /Last test failover: .*, (\d+) of \1 guests? started/,
     );
