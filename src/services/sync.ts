@@ -78,7 +78,7 @@ async function runJob(cluster: Cluster, id: string, isRequested: boolean): Promi
     if (state?.queued) await updateThinState(here, job, () => ({ queued: undefined }));
     // `isForMove` is cleared before the run, so that no later run inherits it. It lets a sync delete even the restore
     // point that is kept from before an unusual change.
-    if (isForMove) await updateThinState(here, job, () => ({ isForMove: undefined }));
+    if (isForMove) await updateThinState(here, job, () => ({ isForMove: undefined, movedMs: startedMs }));
     const attempt = async () => {
       await assertMayRun(cluster, job);
       return routinely(`job ${id} replicates guest ${job.guest}`, () =>

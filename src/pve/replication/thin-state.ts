@@ -47,6 +47,8 @@ const stateJson = z.looseObject({
   isTargetFull: z.boolean().optional(),
   /** The command that has asked for the next run is moving the guest to the target. */
   isForMove: z.boolean().optional(),
+  /** When a sync for a move last began, or the guest arrived by a move. */
+  movedMs: z.number().optional(),
   /** Since when its runs have been giving way. */
   waitingSinceMs: z.number().optional(),
   /** Counts the runs that have ended, by which a command recognises the result of its own. */

@@ -3,12 +3,14 @@
 import { dirname } from "node:path/posix";
 import type { Cluster } from "../../cluster/cluster.ts";
 import { UserError } from "../../errors.ts";
+import { clock } from "../../host/clock.ts";
 import { readPveFile } from "../../pve/files/pve-files.ts";
 import { parseGuestConfig } from "../../pve/guests/config.ts";
 import { configPath, type GuestSetup } from "../../pve/guests/guest.ts";
 import { datasetsIn } from "../../pve/guests/storage.ts";
 import type { ClusterConfig, PveNode } from "../../pve/nodes.ts";
 import { findJob } from "../../pve/replication/jobs.ts";
+import { updateThinState } from "../../pve/replication/thin-state.ts";
 import { editFailovers, readFailovers } from "../../state/records/failover-file.ts";
 import { freeTime, nameOf, type SavedData } from "../../state/records/failovers.ts";
 import { readSavedConfig, savePresentConfig } from "../../state/records/saved-configs.ts";
@@ -93,12 +95,10 @@ export async function demote(
   );
   await removeLvs(node, [...(mustSave ? [] : lvs), ...provisional]);
   const job = hasLeft && findJob(config, { guest: id, target: node.name });
-  if (job)
-    await cluster.replication.reverse(
-      await cluster.node(guest.home),
-      job,
-      Math.floor((replica?.timeMs ?? 0) / 1000),
-    );
+  if (!job) return;
+  const home = await cluster.node(guest.home);
+  await cluster.replication.reverse(home, job, Math.floor((replica?.timeMs ?? 0) / 1000));
+  await updateThinState(home, job, () => ({ movedMs: clock.now() }));
 }
 
 async function save(

@@ -4,6 +4,7 @@
  */
 
 import { findHindrance } from "../../../activity/read.ts";
+import { isRecent } from "../../../ages.ts";
 import type { Cluster } from "../../../cluster/cluster.ts";
 import { obstacleOf, reasonOf } from "../../../errors.ts";
 import { clock } from "../../../host/clock.ts";
@@ -37,6 +38,12 @@ const TURN_MS = 10_000;
 /** A job that has been due for this long goes before any that becomes due later. */
 const PATIENCE_MS = 15 * MINUTE_MS;
 
+/**
+ * No job starts for this long after each step of a move. Its guest, or the next one, may be shut down, and each run would
+ * make it wait for LVM and for the pool's metadata. If the moves last longer than `PATIENCE_MS`, one job runs at a time.
+ */
+const MOVE_MS = 2 * MINUTE_MS;
+
 interface Run {
   readonly sinceMs: number;
   /** When to ask systemd whether it has ended. */
@@ -51,6 +58,8 @@ export class Scheduler {
   /** The jobs that there were at the last search for snapshots without one. */
   private sweptJobs: string | undefined;
   private version: string | undefined;
+  /** Since when guests have been moving from or to this node. */
+  private movingSinceMs: number | undefined;
   /** When every job was last found to match its guest. */
   private matched: { readonly version: string | undefined; readonly atMs: number } | undefined;
   /** By job, what it and its guest's entry in .vmlist were when they were last found to match. */
@@ -98,7 +107,12 @@ export class Scheduler {
 
   private isBusy(): boolean {
     const isNew = ({ sinceMs }: Run) => clock.monotonic() - sinceMs < SMALL_MS;
-    return this.runs.size >= MOST_RUNS || [...this.runs.values()].some(isNew);
+    return this.runs.size >= this.mostRuns() || [...this.runs.values()].some(isNew);
+  }
+
+  private mostRuns(): number {
+    if (this.movingSinceMs === undefined) return MOST_RUNS;
+    return clock.monotonic() - this.movingSinceMs < PATIENCE_MS ? 0 : 1;
   }
 
   private mayStart({ guest }: ReplicationJob): boolean {
@@ -109,6 +123,8 @@ export class Scheduler {
     const { here } = cluster;
     // A job exists before its state, so in this order a new state is never taken for one that is left over.
     const states = await this.readStates();
+    const isMoving = states.some(({ movedMs = 0 }) => isRecent(movedMs, clock.now(), MOVE_MS));
+    this.movingSinceMs = isMoving ? (this.movingSinceMs ?? clock.monotonic()) : undefined;
     const [config, members] = await Promise.all([cluster.config(), readMembers(here)]);
     const jobs = jobsOf(config).filter(({ kind, source }) => kind === "thin" && source === here.name);
     const chores = await this.followGuests(cluster, config);

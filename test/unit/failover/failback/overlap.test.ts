@@ -1,4 +1,5 @@
 import { expect, test } from "bun:test";
+import { updateThinState } from "../../../../src/pve/replication/thin-state.ts";
 import { saveConfig } from "../../../../src/state/records/saved-configs.ts";
 import { readPair } from "../../../../src/storage/thin/pair.ts";
 import { setPoolSize } from "../../../sim/churn.ts";
@@ -8,6 +9,7 @@ import { type GuestSpec, killAtEachChange, type Simulator, simulate } from "../.
 import { limitUplinks } from "../../../sim/uplink.ts";
 import { disksOf } from "../../migrate/on-thin.ts";
 import { dataOf } from "../../restore/with-points.ts";
+import { hasReached } from "../../storage/thin/service/simulated.ts";
 import { pointsOn, takePoint } from "../../storage/thin/syncing.ts";
 import { errorOf, failing, failover } from "../on-simulator.ts";
 import { THIN } from "../on-thin.ts";
@@ -73,6 +75,39 @@ it("three guests move at a time, and Proxmox is asked once for the state of each
   const counts = [...Map.groupBy(programs, String)].map(([name, all]) => [name, all.length / ids.length]);
   expect(Object.fromEntries(counts)).toEqual({ "pct status": 1, "pct shutdown": 1, "pct start": 1 });
   expect(sim.output.flatMap((line) => /^guest (\d+): running/.exec(line)?.[1] ?? [])).toEqual(ids);
+});
+
+it("no scheduled sync begins on either node while the guests move, and they resume afterwards", async (sim) => {
+  const ids = await failedOver(sim, Array(7).fill({ schedule: "*/1" }));
+  sim.log.length = 0;
+
+  await sim.run("pve2", failback());
+
+  // On the target, a run that begins during its guest's handover ends before it takes a snapshot.
+  const runs = sim.logged(/^pve2: .* copy --(?:due|now) |^pve1: .*tailmox-snapshot-/);
+  expect(runs.slice(runs.findIndex((line) => line.includes("--now")))).toEqual(
+    Array(14).fill(expect.stringContaining("--now")),
+  );
+  const writes = ids.flatMap((id) => sim.write(id));
+  await sim.wait(5 * 60_000);
+  for (const write of writes) expect(hasReached(sim, write)).toBe(true);
+});
+
+it("moves that go on for long do not keep the other guests from their syncs", async (sim) => {
+  for (const id of ["100", "101"])
+    await sim.addGuest(id, { kind: "ct", replicas: ["pve2"], schedule: "*/1" });
+  const move = () =>
+    sim.run("pve1", ({ here }) =>
+      updateThinState(here, { guest: "100", target: "pve2" }, () => ({ movedMs: sim.clock.now() })),
+    );
+  await move();
+  const [write] = sim.write("101");
+  const arrived: boolean[] = [];
+  for (let minute = 0; minute < 18; minute++) {
+    await sim.wait(60_000).then(move);
+    arrived.push(hasReached(sim, write));
+  }
+  expect([arrived[13], arrived.at(-1)]).toEqual([false, true]);
 });
 
 it("the start order and its delays hold", async (sim) => {
