@@ -8,6 +8,7 @@ import * as notify from "../../../src/monitor/notify.ts";
 import { listReplicas } from "../../../src/replication/index.ts";
 import { listLines } from "../../../src/replication/list-lines.ts";
 import type { TailnetAdmin } from "../../../src/setup/stage.ts";
+import { QUEUE_FILE } from "../../../src/state/records/initial-syncs.ts";
 import { readStatus } from "../../../src/status/overview.ts";
 import { macOf } from "../../sim/cards.ts";
 import { advertisersOf, plugsOf } from "../../sim/guest-network.ts";
@@ -65,6 +66,7 @@ function afterSetup(
     const first = (await typeSetup(sim, sim.node("pve1"), guide, {})).screen;
     const later: Guide = { ...guide, pick: (question, labels) => guide.pick(question, labels.slice(-1)) };
     const second = await typeSetup(sim, sim.node("pve2"), pastesOnce ? later : guide, { join: "pve1" });
+    while (sim.nodes.some((node) => node.read(QUEUE_FILE) !== undefined)) await sim.wait(1_000);
     await check(sim, { first, second, asked });
   });
 }
@@ -88,6 +90,8 @@ async function selectStage(sim: Simulator) {
   return subnets;
 }
 
+const NEEDS_NO_MORE = /is complete|finishes by itself/;
+
 async function loseHome(sim: Simulator) {
   await sim.crash("pve1");
   await sim.run("pve2", failover({ acceptRisks: ["alone", "second-start"] }));
@@ -96,7 +100,7 @@ async function loseHome(sim: Simulator) {
 test("with a new tailnet's policy, the first paste has the rules, and Enter enables the guest network", () =>
   afterSetup({}, async (sim, { first, second, asked }) => {
     expect(first).toMatch(/"autoApprovers".*"192\.168\.1\.0\/24": +\["tag:tailmox"\]/s);
-    expect([second.outcome, asked.length]).toEqual(["complete", 12]);
+    expect([second.screen, asked.length]).toEqual([expect.stringMatching(NEEDS_NO_MORE), 12]);
     expect(await reachOf(sim)).toEqual({ 100: true, 101: true, 102: true });
     await loseHome(sim);
     await sim.wait(10_000);
@@ -107,7 +111,7 @@ const addOffsiteGuest = (sim: Simulator) => addStatic(sim, "200", "192.168.2.60"
 
 test("the guests of a subnet that the first paste could not know get their rules in the same run", () =>
   afterSetup({ before: addOffsiteGuest }, async (sim, { second }) => {
-    expect(second.outcome).toBe("complete");
+    expect(second.screen).toMatch(NEEDS_NO_MORE);
     expect(second.screen).toMatch(
       /"autoApprovers".*"192\.168\.2\.0\/24".*guest-network +done +enabled for 2 LANs/s,
     );
@@ -116,7 +120,7 @@ test("the guests of a subnet that the first paste could not know get their rules
 
 test("if the owner puts that off, those guests are named until setup has added their subnet", () =>
   afterSetup({ before: addOffsiteGuest, pastesOnce: true }, async (sim, { second }) => {
-    expect(second.outcome).toBe("complete");
+    expect(second.screen).toMatch(NEEDS_NO_MORE);
     expect(second.screen.replace(/\s+/g, " ")).toMatch(
       /The guests of 192\.168\.2\.0\/24 are not reachable .* for the guests of 192\.168\.2\.0\/24, select it/,
     );
