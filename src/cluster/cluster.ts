@@ -78,7 +78,7 @@ export function openCluster(here: Host): Cluster {
 /**
  * The same cluster for one report or plan, which asks each node for a file or a command only once. Each further question to
  * another node would cost two round trips. Until it is disposed of, it must not be used to wait for anything, or to check
- * the state before a change. After that, it and its nodes ask anew each time.
+ * the state before a change. After that, it and its nodes ask again each time.
  */
 export function withSharedAnswers({ here }: Cluster): Cluster & Disposable {
   let isOver = false;
