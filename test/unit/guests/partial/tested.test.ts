@@ -1,17 +1,34 @@
 import { expect } from "bun:test";
 import { parseState } from "../../../../src/host/state-file.ts";
 import { readTestFailovers } from "../../../../src/state/records/failover-file.ts";
-import { TESTS_STATE } from "../../../../src/state/records/scheduled-tests.ts";
+import { newestResults, TESTS_STATE } from "../../../../src/state/records/scheduled-tests.ts";
+import type { Simulator } from "../../../sim/simulator.ts";
 import { DAY_MS, skip } from "../../restore/scheduled/on-simulator.ts";
 import { belongingsOf, GUESTS, homeWith, it } from "./home.ts";
 
 const HOME = homeWith();
 
-it("setup tests each guest without a question, and says what it lacked", HOME, async (story) => {
+async function runTimer(sim: Simulator): Promise<void> {
+  for (let round = 0; round < 3; round++) {
+    await sim.applySettings();
+    await sim.wait(300_000);
+  }
+}
+
+function scheduledOf(sim: Simulator) {
+  return parseState(TESTS_STATE, sim.node("pve2").read(TESTS_STATE.path))?.testResults ?? [];
+}
+
+it("the first test covers each guest without a question, and says what it lacked", HOME, async (story) => {
   const { sim, asked, screen } = story;
-  const [report] = await sim.run("pve2", ({ here }) => readTestFailovers(here));
-  expect(report?.guests.map(({ guest, ok }) => ok && guest)).toEqual(Object.keys(GUESTS));
-  expect(report?.guests[5]?.words).toEndWith("(without /a (1.1 GB) and /b (1.1 GB))");
+  await runTimer(sim);
+  const results = newestResults(
+    await sim.run("pve2", ({ here }) => readTestFailovers(here)),
+    scheduledOf(sim),
+  );
+  const ids = Object.keys(GUESTS);
+  expect(ids.filter((id) => results.get(id)?.outcome === "passed")).toEqual(ids);
+  expect(results.get("105")?.message).toContain("(without /a (1.1 GB) and /b (1.1 GB))");
   expect(asked.filter((question) => /skips this stage|missing/.test(question))).toEqual([]);
   expect(screen.replace(/\s+/g, " ")).toContain("To start guest 106 on another node, tailmox adds");
   expect(["u", "g"].map((kind) => sim.node("pve2").read(`/etc/sub${kind}id`))).toEqual([
@@ -22,6 +39,7 @@ it("setup tests each guest without a question, and says what it lacked", HOME, a
 
 it("the weekly test runs each guest, and no clone gets the real data", HOME, async (story) => {
   const { sim } = story;
+  await runTimer(sim);
   const before = belongingsOf(story);
   const clones: string[] = [];
   sim.interceptors.push((line) => {
@@ -31,11 +49,8 @@ it("the weekly test runs each guest, and no clone gets the real data", HOME, asy
     return undefined;
   });
   skip(sim, 7 * DAY_MS);
-  for (let round = 0; round < 3; round++) {
-    await sim.applySettings();
-    await sim.wait(300_000);
-  }
-  const results = parseState(TESTS_STATE, sim.node("pve2").read(TESTS_STATE.path))?.testResults ?? [];
+  await runTimer(sim);
+  const results = scheduledOf(sim).toSorted((a, b) => a.guest.localeCompare(b.guest));
   expect(results).toMatchObject(Object.keys(GUESTS).map((guest) => ({ guest, outcome: "passed" })));
   expect(results[2]?.message).toContain("(without /data");
   expect(clones).toHaveLength(results.length);
