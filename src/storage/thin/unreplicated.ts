@@ -97,6 +97,8 @@ async function readLeftOver(config: ClusterConfig, node: PveNode, thin: ThinNode
   );
 }
 
+const MIGRATING = "the guest is migrating";
+
 export async function compare(
   sides: Sides,
   scope: Scope,
@@ -104,10 +106,12 @@ export async function compare(
 ): Promise<Difference | Stranded | string> {
   const { config, failed, home } = sides;
   const { guest } = scope;
+  // A listing takes LVM's lock, for which the handover would have to wait while its guest is off.
+  if (await isBeingHandedOver(config.here, guest)) return MIGRATING;
   const thin = await readScope(failed, scope);
   const names = await readUncompared(config, failed, thin, guest);
   if (names.length === 0) return { hasData: false, copiedMs: clock.now(), receivedMs: undefined };
-  if (await isBeingHandedOver(config.here, guest)) return "the guest is migrating";
+  if (await isBeingHandedOver(config.here, guest)) return MIGRATING;
   const live = home && (await readScope(home, scope));
   const why = await whyInUse(sides, guest);
   if (why) return why;
@@ -126,7 +130,7 @@ async function whyInUse({ cluster, failed, home }: Sides, guest: string): Promis
   // The list of guests lags behind the move of a configuration.
   if (setup?.home !== home?.name || setup?.settings.size === 0) return "the guest is changing nodes";
   if (setup?.settings.get("lock") !== "migrate") return undefined;
-  if (await isMigratingWith(cluster, failed, setup)) return "the guest is migrating";
+  if (await isMigratingWith(cluster, failed, setup)) return MIGRATING;
   const hasStayed = (await cluster.here.text(configPath(setup, setup.home))) !== undefined;
   return hasStayed ? undefined : "the guest is changing nodes";
 }

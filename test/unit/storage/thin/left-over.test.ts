@@ -7,6 +7,7 @@ import { writeMigrationRecord } from "../../../../src/state/records/migration.ts
 import { versionsIn } from "../../../../src/storage/thin/layout.ts";
 import { deleteVersion, readStore } from "../../../../src/storage/thin/store.ts";
 import { compare, findLeftOver, isReplaced, saveChanges } from "../../../../src/storage/thin/unreplicated.ts";
+import { meters } from "../../../sim/meter.ts";
 import { type Simulator, simulate } from "../../../sim/simulator.ts";
 import { createLv, fillThinPool, lvOn, lvsOn, snapshotLv } from "../../../sim/thin-pools.ts";
 import { before, errorOf } from "../../failover/on-simulator.ts";
@@ -127,7 +128,10 @@ it("the disks that a migration has made are not compared while it hands the gues
   await sim.run("pve1", async (cluster) => {
     const record = { schemaVersion: 1, ...nodes, way: "off", startedMs: nowMs } as const;
     await writeMigrationRecord(cluster.here, "100", { ...record, handover: { ...nodes, savedMs: nowMs } });
+    const lines: string[] = [];
+    meters.set(sim, (line) => void lines.push(line));
     expect(await compare(await sidesOf(cluster), SCOPE, undefined)).toBe("the guest is migrating");
+    expect(lines.filter((line) => /\blvs\b/.test(line))).toEqual([]);
     expect([await sync()(cluster), sim.logged(/systemctl start .*compare/)]).toEqual(["busy", []]);
   });
 });
