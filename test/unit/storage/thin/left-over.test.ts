@@ -3,7 +3,7 @@
 import { expect, test } from "bun:test";
 import type { Cluster } from "../../../../src/cluster/cluster.ts";
 import { editFailovers } from "../../../../src/state/records/failover-file.ts";
-import { writeMigrationRecord } from "../../../../src/state/records/migration.ts";
+import { migrationState, writeMigrationRecord } from "../../../../src/state/records/migration.ts";
 import { versionsIn } from "../../../../src/storage/thin/layout.ts";
 import { deleteVersion, readStore } from "../../../../src/storage/thin/store.ts";
 import { compare, findLeftOver, isReplaced, saveChanges } from "../../../../src/storage/thin/unreplicated.ts";
@@ -133,6 +133,25 @@ it("the disks that a migration has made are not compared while it hands the gues
     expect(await compare(await sidesOf(cluster), SCOPE, undefined)).toBe("the guest is migrating");
     expect(lines.filter((line) => /\blvs\b/.test(line))).toEqual([]);
     expect([await sync()(cluster), sim.logged(/systemctl start .*compare/)]).toEqual(["busy", []]);
+  });
+});
+
+it("disks are not compared if a handover begins while they are being listed", async (sim) => {
+  await leave(sim);
+  const [nodes, nowMs] = [{ from: "pve1", to: "pve2" }, sim.clock.now()];
+  const record = {
+    schemaVersion: 1,
+    ...nodes,
+    way: "off",
+    startedMs: nowMs,
+    handover: { ...nodes, savedMs: nowMs },
+  };
+  await sim.run("pve1", async (cluster) => {
+    const sides = await sidesOf(cluster);
+    meters.set(sim, (line) => {
+      if (/\blvs\b/.test(line)) sim.node("pve1").write(migrationState("100").path, JSON.stringify(record));
+    });
+    expect(await compare(sides, SCOPE, undefined)).toBe("the guest is migrating");
   });
 });
 
